@@ -34,6 +34,9 @@ Url = Annotated[HttpUrl, PlainSerializer(str)]
 # No disk can be mounted at other directories: the system needs them before it mounts disks, or they belong to packages.
 DiskDirectory = Annotated[str, Field(pattern=r"^/(var|srv|mnt|opt|home)(/[\w.-]+)*$")]
 Contact = Annotated[str, Field(pattern=r"^[!-~]*$")]
+Host = Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9.:-]*$")]  # a name or an address
+Port = Annotated[int, Field(ge=1, le=65535)]
+HOST_KEY = r"^[a-z][\w@.-]+ [A-Za-z0-9+/]+=*$"
 WEEKDAY = "(mon|tue|wed|thu|fri|sat|sun)"
 API_PORT = 8006  # of Proxmox VE
 
@@ -67,6 +70,12 @@ def _split_range(value: Any) -> Any:
 
 
 Range = Annotated[AddressRange, BeforeValidator(_split_range)]
+
+
+def _require_file(private_key: SecretRef) -> SecretRef:
+    if private_key.path is None:
+        raise ValueError("expected file:PATH: ssh reads the key from a file")
+    return private_key
 
 
 class Section(BaseModel):
@@ -130,9 +139,7 @@ class Ssh(Section):
     @field_validator("private_key")
     @classmethod
     def _is_a_file(cls, value: SecretRef) -> SecretRef:
-        if value.path is None:
-            raise ValueError("expected file:PATH: ssh reads the key from a file")
-        return value
+        return _require_file(value)
 
 
 class Network(Section):
@@ -434,7 +441,7 @@ class Backup(Section):
     host_key: Annotated[
         str | None,
         Field(
-            pattern=r"^[a-z][\w@.-]+ [A-Za-z0-9+/]+=*$",
+            pattern=HOST_KEY,
             description="host key of an `sftp:` repository's machine: type and key, as `ssh-keyscan -t ed25519 HOST` "
             "prints them after the name",
             examples=["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"],
@@ -514,6 +521,49 @@ class OtpInbox(Section):
     ] = False
 
 
+class Imap(Section):
+    """A mailbox that receives the PINs. haproof reads it over TLS, and changes nothing in it."""
+
+    host: Annotated[Host, Field(description="IMAP server", examples=["imap.example.org"])]
+    port: Annotated[Port, Field(description="its port for IMAP over TLS; STARTTLS is not used", examples=[993])] = 993
+    user: Annotated[str, Field(min_length=1, description="login name", examples=["editor@example.org"])]
+    password: Annotated[
+        SecretRef, Field(description="its password, or an app password", examples=["env:HAPROOF_IMAP_PASSWORD"])
+    ]
+    ca: Annotated[
+        str | None,
+        Field(description="CA file for the server's certificate; the system's CAs if absent", examples=["mail-ca.pem"]),
+    ] = None
+    folders: Annotated[
+        tuple[Annotated[str, Field(pattern=r"^[^\x00-\x1f]+$")], ...],
+        Field(min_length=1, description="folders in which Cloudflare's e-mails arrive", examples=[["INBOX", "Junk"]]),
+    ] = ("INBOX",)
+
+
+class OutsideHost(Section):
+    """An SSH server of yours outside the target's networks; it must allow TCP forwarding. No command runs on it."""
+
+    host: Annotated[Host, Field(description="name or address of the server", examples=["vps.example.org"])]
+    port: Annotated[Port, Field(description="its SSH port", examples=[22])] = 22
+    user: Annotated[str, Field(pattern=r"^\w[\w.@-]*$", description="login name", examples=["debian"])]
+    private_key: Annotated[
+        SecretRef, Field(description="private key, always as `file:PATH`", examples=["file:~/.ssh/id_ed25519"])
+    ]
+    host_key: Annotated[
+        str,
+        Field(
+            pattern=HOST_KEY,
+            description="type and key, as `ssh-keyscan -t ed25519 HOST` prints them after the name",
+            examples=["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"],
+        ),
+    ]
+
+    @field_validator("private_key")
+    @classmethod
+    def _is_a_file(cls, value: SecretRef) -> SecretRef:
+        return _require_file(value)
+
+
 class Edge(Section):
     """The public host, its Cloudflare tunnel to the VIP, and who can log in to the administration."""
 
@@ -532,7 +582,30 @@ class Edge(Section):
     resolve: Annotated[IPv4Address | None, Field(description="address of the public hosts, as in curl's --resolve")] = (
         None
     )
-    proxy: Annotated[Url | None, Field(description="HTTP proxy through which tests reach the public host")] = None
+    proxy: Annotated[
+        Url | None,
+        Field(description="HTTP proxy outside the target's networks, through which tests reach the public host"),
+    ] = None
+    outside: Annotated[
+        OutsideHost | None,
+        Field(description="where tests look for a way round the tunnel from; from `proxy` if absent"),
+    ] = None
+    router_addresses: Annotated[
+        tuple[IPv4Address, ...],
+        Field(
+            description="public addresses of the router before the machines; no service may respond there",
+            examples=[["203.0.113.7"]],
+        ),
+    ] = ()
+    failover_s: Annotated[
+        float,
+        Field(
+            gt=0,
+            allow_inf_nan=False,
+            description="how long Cloudflare may still send requests to a lost tunnel machine; it documents no limit",
+            examples=[30],
+        ),
+    ] = 14
     packages: Annotated[AptSource, Field(description="apt repository of cloudflared")]
     admin_emails: Annotated[
         tuple[Email, ...], Field(description="e-mail addresses that can open the administration")
@@ -549,7 +622,21 @@ class Edge(Section):
         ),
     ] = "24h"
     google: Annotated[Google | None, Field(description="login with Google; only logins by PIN if absent")] = None
-    mailbox: Annotated[OtpInbox | None, Field(description="needed to test logins by PIN")] = None
+    imap: Annotated[
+        Imap | None, Field(description="mailbox of the first of `admin_emails`, from which tests read PINs")
+    ] = None
+    typed_pins: Annotated[
+        bool, Field(description="whether a person types the PINs at the terminal, if `imap` is absent", examples=[True])
+    ] = False
+    mailbox: Annotated[
+        OtpInbox | None, Field(description="test inbox for PINs, if neither `imap` nor `typed_pins` is set")
+    ] = None
+    unauthorised_email: Annotated[
+        Email | None,
+        Field(
+            description="another address of yours that is not authorised, and whose e-mails arrive in the same mailbox"
+        ),
+    ] = None
 
 
 NO_EDGE = "the environment has no [edge], so the site has no public host"
@@ -678,6 +765,8 @@ class Environment(Section):
             sentences.append(f"Proxmox VE is emulated by “{self.hypervisor.provider}”.")
         if self.edge and self.edge.api_url:
             sentences.append("Cloudflare is emulated.")
+            if len(self.with_role(Role.TUNNEL)) > 1:
+                sentences.append("The failover time between tunnel machines is the emulator's, not Cloudflare's.")
         return tuple(sentences)
 
     _identity: str = PrivateAttr("")

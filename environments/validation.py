@@ -253,7 +253,13 @@ def check_machine_backups(backups: MachineBackups, hypervisor: Hypervisor) -> It
 
 
 def check_edge(edge: Edge) -> Iterator[InvalidSetting]:
-    """An [edge] without administrators: Access rejects a policy without a rule."""
+    """An [edge] without administrators, whose policy Access rejects, and an `unauthorised_email` that is authorised."""
+    other = (edge.unauthorised_email or "").lower()
+    if other in map(str.lower, edge.admin_emails) or other.rpartition("@")[2] in edge.admin_domains:
+        yield InvalidSetting(
+            "edge.unauthorised_email",
+            f"{other} is authorised; expected an address outside edge.admin_emails and edge.admin_domains",
+        )
     if not edge.admin_emails and not edge.admin_domains:
         yield InvalidSetting(
             "edge.admin_emails",
@@ -288,7 +294,12 @@ def check_files(environment: Environment) -> Iterator[InvalidSetting]:
     """Secrets, an SSH key and certificate files that cannot be used now."""
     yield from check_secrets(environment)
     backup_key = environment.backup.private_key if environment.backup else None
-    for key, private_key in (("ssh.private_key", environment.ssh.private_key), ("backup.private_key", backup_key)):
+    edge = environment.edge
+    for key, private_key in (
+        ("ssh.private_key", environment.ssh.private_key),
+        ("backup.private_key", backup_key),
+        ("edge.outside.private_key", edge.outside.private_key if edge and edge.outside else None),
+    ):
         path = private_key.path if private_key else None
         try:
             if path and path.is_file():
@@ -298,8 +309,11 @@ def check_files(environment: Environment) -> Iterator[InvalidSetting]:
         except (TypeError, ValueError, UnsupportedAlgorithm):
             message = f"{path} cannot be used; expected a private key in OpenSSH's own format, without a passphrase"
             yield InvalidSetting(key, f"{message} (ssh-keygen -p converts it)")
-    edge_ca = environment.edge.ca if environment.edge else None
-    for key, file in (("hypervisor.ca", environment.hypervisor.ca), ("edge.ca", edge_ca)):
+    for key, file in (
+        ("hypervisor.ca", environment.hypervisor.ca),
+        ("edge.ca", edge.ca if edge else None),
+        ("edge.imap.ca", edge.imap.ca if edge and edge.imap else None),
+    ):
         if file:
             try:
                 ssl.create_default_context(cafile=file)

@@ -54,6 +54,7 @@ MAY_DIFFER = (
     "edge.resolve",
     "edge.proxy",
     "edge.mailbox*",
+    "edge.unauthorised_email",
     "chaos.allowed",
     "chaos.probes_per_second",
     "chaos.machines_down_max",
