@@ -15,6 +15,13 @@ Feature: The site
       Then a build would change nothing about the site
 
     @acceptance @P4 @P7
+    Scenario: A private post that is saved through the virtual address is on every replica
+      Given an editor who is logged in at the virtual address
+      When the editor saves a private post
+      Then the editor reads it at the virtual address and on every replica
+
+    # Plugins announce each published post to subscribers.
+    @disruptive @P4 @P7
     Scenario: A post that is published through the virtual address is there for everybody
       Given an editor who is logged in at the virtual address
       When the editor publishes a post
@@ -52,7 +59,7 @@ Feature: The site
       Given an editor who is logged in at the virtual address
       And a post and an image of the editor's
       When all replicas are deleted and others have taken their place
-      Then the list of posts shows the post and every replica serves the image
+      Then the editor reads the post and every replica serves the image
 
     @disruptive @P13
     Scenario: One replica more

@@ -17,7 +17,10 @@ def build_comment_cleanup(schema: str) -> str:
 
     `schema` is in backticks already.
     """
-    marked = f"FROM {schema}.wp_comments WHERE comment_content LIKE {quote_sql(COMMENT_MARK + '%')}"
+    marked = (
+        f"FROM {schema}.wp_comments WHERE comment_content LIKE {quote_sql(COMMENT_MARK + '%')} "
+        "AND comment_content NOT LIKE '% %'"  # a sentence that starts with the mark is a reader's
+    )
     approved = f"{marked} AND comment_approved = '1'"
     return (
         f"BEGIN; UPDATE {schema}.wp_posts AS p "

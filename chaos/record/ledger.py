@@ -12,6 +12,11 @@ from provisioning.session import Session
 
 PREFIX = "haproof-drill-"
 TABLE_PREFIX = "haproof_drill_"
+# What follows the prefix, as regular expressions of both MySQL and find: the run, then a random name, with a number
+# if WordPress found that name taken. An owner's post or file whose name only starts with the prefix does not match.
+RUN, RANDOM_NAME = "([0-9a-f]+|load|scenario)-", "[0-9a-f]{8,16}(-[0-9]+)?"
+# Of an upload, its thumbnails, and the copies that plugins make in other formats.
+FILE_ENDINGS = "(-[0-9]+x[0-9]+)?([.]png)?[.](png|webp|avif)"
 
 
 class DrillData:
@@ -42,7 +47,7 @@ class DrillData:
                 f"SELECT 'post', SUBSTRING(post_title, {len(self.prefix) + 1}), SHA2(post_content, 256) "
                 f"FROM {schema}.wp_posts "
                 f"WHERE post_title LIKE {quote_sql(self.prefix + '%')} "
-                "AND post_type = 'post' AND post_status = 'publish'"
+                "AND post_type = 'post' AND post_status IN ('private', 'publish')"
             )
         return [
             *(
@@ -55,7 +60,7 @@ class DrillData:
     def delete(self) -> None:
         """Delete all of it; raises ActionFailed."""
         drop = f"DROP TABLE IF EXISTS `{self._database.site.database}`.{self.table}"
-        _delete_marked(self._session, self.prefix, drop)
+        _delete_marked(self._session, self.prefix, RANDOM_NAME, drop)
 
 
 def list_uploads(session: Session, prefix: str) -> list[StoredItem]:
@@ -78,18 +83,24 @@ def delete_leftovers(session: Session) -> None:
         "SELECT table_name FROM information_schema.tables "
         f"WHERE table_schema = {quote_sql(schema)} AND table_name LIKE {quote_sql(TABLE_PREFIX + '%')}"
     )
-    if leftover_tables := _delete_marked(session, PREFIX, tables):
+    if leftover_tables := _delete_marked(session, PREFIX, RUN + RANDOM_NAME, tables):
         database.query("".join(f"DROP TABLE IF EXISTS `{schema}`.{table}; " for (table,) in leftover_tables))
 
 
-def _delete_marked(session: Session, prefix: str, then: str) -> list[tuple[str, ...]]:
-    """Delete posts and files with this prefix, and what WordPress stores with these posts.
+def _delete_marked(session: Session, prefix: str, rest: str, then: str) -> list[tuple[str, ...]]:
+    """Delete posts and files whose names are `prefix` and a match of `rest`, and what WordPress stores with them.
 
     Returns the rows of the SQL statement `then`, which runs in the same login.
     """
     environment, database = session.environment, session.database
     schema = f"`{database.site.database}`"
-    from_posts = f"FROM {schema}.wp_posts WHERE post_title LIKE {quote_sql(prefix + '%')}"
+    # Revisions and attachments are posts, too, and have the same titles.
+    from_posts = (
+        f"FROM {schema}.wp_posts WHERE post_title LIKE {quote_sql(prefix + '%')} "
+        f"AND post_title REGEXP {quote_sql(f'^{prefix}{rest}$')}"
+    )
+    from_comments = f"FROM {schema}.wp_comments WHERE comment_post_ID IN (SELECT ID {from_posts})"
+    delete_files = f"-type f -regextype posix-extended -regex {shlex.quote(f'.*/{prefix}{rest}{FILE_ENDINGS}')} -delete"
     delete_posts = (
         # One transaction: a category counts its published posts (wp-includes/taxonomy.php, _update_post_term_count).
         "START TRANSACTION; "
@@ -98,11 +109,13 @@ def _delete_marked(session: Session, prefix: str, then: str) -> list[tuple[str, 
         "GROUP BY term_taxonomy_id) r USING (term_taxonomy_id) SET t.count = t.count - r.gone; "
         f"DELETE FROM {schema}.wp_term_relationships WHERE object_id IN (SELECT ID {from_posts}); "
         f"DELETE FROM {schema}.wp_postmeta WHERE post_id IN (SELECT ID {from_posts}); "
+        f"DELETE FROM {schema}.wp_commentmeta WHERE comment_id IN (SELECT comment_ID {from_comments}); "
+        f"DELETE {from_comments}; "
         f"DELETE {from_posts}; COMMIT; "
     )
     server = environment.with_role(Role.NFS)[0]
     with ThreadPoolExecutor(1) as pool:
-        uploads = pool.submit(session.shell.check, server, _find(environment, f"{prefix}*", "-delete"))
+        uploads = pool.submit(session.shell.check, server, _find(environment, f"{prefix}*", delete_files))
         result = database.query(delete_posts + then)
     uploads.result()
     return result

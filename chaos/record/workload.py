@@ -114,13 +114,13 @@ class EditorWriter(ItemWriter):
 
 
 class PostWriter(EditorWriter):
-    """Publishes posts over REST."""
+    """Saves private posts over REST."""
 
     kind: Literal["post"] = "post"
 
     def put(self, name: str, content: bytes) -> None:
-        """Publish a post."""
-        self._login.client.publish(f"{self.prefix}{name}", content.decode(), self.timeout_s)
+        """Save a private post."""
+        self._login.client.save_private(f"{self.prefix}{name}", content.decode(), self.timeout_s)
 
 
 class UploadWriter(EditorWriter):

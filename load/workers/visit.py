@@ -10,7 +10,7 @@ from urllib.parse import SplitResult, urlencode, urlsplit
 
 from environments.model import Visit
 from load.plan import Editor
-from provisioning.clients.wordpress import png
+from provisioning.clients.wordpress import PRIVATE, png
 
 OK, CREATED, FOUND = 200, 201, 302
 # WordPress' flood protection: one comment per address is accepted every 15 s, others get 429.
@@ -138,7 +138,7 @@ class EditorJourneys:
     """What editors do; their posts and files have the run's mark in their names.
 
     All browsers share one login: WordPress keeps all logins of an account in one value, so simultaneous ones
-    overwrite each other. `posts` has the ids of the posts published so far.
+    overwrite each other. `posts` has the ids of the posts saved so far.
     """
 
     editor: Editor
@@ -147,7 +147,7 @@ class EditorJourneys:
     posts: list[int] = field(default_factory=list)
 
     def edit(self, browser: Browser) -> None:
-        """Open one of the run's posts from the list, and change it; if it has none, publish one."""
+        """Open one of the run's posts from the list, and change it; if it has none, save one."""
         if not self.posts:
             self.publish(browser)
         post_id = browser.rng.choice(self.posts)
@@ -159,8 +159,8 @@ class EditorJourneys:
         self._call_rest_api(browser, "change", f"posts/{post_id}", body, {"Content-Type": "application/json"}, OK)
 
     def publish(self, browser: Browser) -> None:
-        """Publish a post over REST."""
-        body = json.dumps({"title": f"{self.mark}{create_token(browser)}", "content": "load", "status": "publish"})
+        """Save a post over REST. It is private: plugins announce each published post to subscribers."""
+        body = json.dumps({"title": f"{self.mark}{create_token(browser)}", "content": "load", "status": PRIVATE})
         post = self._call_rest_api(browser, "publish", "posts", body, {"Content-Type": "application/json"}, CREATED)
         self.posts.append(int(json.loads(post)["id"]))
 

@@ -14,6 +14,8 @@ NO_DATABASE = "Error establishing a database connection"
 INSTALLER = "/wp-admin/install.php"  # WordPress redirects every page to it if its tables are missing
 # WordPress accepts application passwords over HTTPS only, and trusts this header of a proxy.
 BEHIND_TLS = {"X-Forwarded-Proto": "https"}
+# The status of test posts. Only editors can read them, and plugins do not announce them to subscribers.
+PRIVATE = "private"
 
 
 class WordPressError(Exception):
@@ -22,7 +24,7 @@ class WordPressError(Exception):
 
 @dataclass(frozen=True)
 class Post:
-    """A published post."""
+    """A post that the site has saved."""
 
     id: int
     title: str
@@ -140,7 +142,14 @@ class WordPressClient:
 
     def publish(self, title: str, content: str, timeout_s: float = TIMEOUT_S) -> Post:
         """Publish a post; raises WordPressError and RequestException."""
-        body = {"title": title, "content": content, "status": "publish"}
+        return self._create_post(title, content, "publish", timeout_s)
+
+    def save_private(self, title: str, content: str, timeout_s: float = TIMEOUT_S) -> Post:
+        """Save a post that only editors can read; raises WordPressError and RequestException."""
+        return self._create_post(title, content, PRIVATE, timeout_s)
+
+    def _create_post(self, title: str, content: str, status: str, timeout_s: float) -> Post:
+        body = {"title": title, "content": content, "status": status}
         made = self._rest("POST", "posts", json=body, timeout_s=timeout_s)
         return Post(int(made["id"]), title)
 

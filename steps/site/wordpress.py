@@ -2,9 +2,10 @@
 
 import base64
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from urllib.parse import urlsplit
 
 import pytest
 import requests
@@ -28,6 +29,8 @@ FRONT_PAGE_TIMEOUT_S = 30
 FILES = "/var/www/html"
 # Where WordPress lists the newest posts: on the front page, or at the second path if the owner has chosen another one.
 POSTS = ("/", "/?post_type=post")
+REDIRECTS = (301, 302, 303, 307, 308)
+REDIRECTS_MAX = 3
 # Runs a command in a replica as the web server's user. Root could do what the site cannot, and leave files behind that
 # the site cannot change.
 AS_SITE = ("setpriv", "--reuid=33", "--regid=33", "--clear-groups")
@@ -45,9 +48,16 @@ class SiteEditor:
 
     def publish(self) -> None:
         """Publish a post with a unique title, and with a link to the site as the editor sees it."""
+        self._write(self.client.publish)
+
+    def save_private(self) -> None:
+        """Save the same kind of post, which only editors can read."""
+        self._write(self.client.save_private)
+
+    def _write(self, save: Callable[[str, str], Post]) -> None:
         token = secrets.token_hex(8)
-        text = f'Published by a scenario: {token}. <a href="{self.client.url}/">Read more</a>'
-        self.posts.append(self.client.publish(f"{MARK}{token}", text))
+        text = f'A test of this site: {token}. <a href="{self.client.url}/">Read more</a>'
+        self.posts.append(save(f"{MARK}{token}", text))
 
     def upload(self) -> None:
         """Upload a unique image."""
@@ -138,9 +148,15 @@ def logged_in_on_one(
 
 @given("a post and an image of the editor's")
 def post_and_image(editor: SiteEditor) -> None:
-    """Create both through the REST API."""
-    editor.publish()
+    """Create both through the REST API; the post is private."""
+    editor.save_private()
     editor.upload()
+
+
+@when("the editor saves a private post")
+def save_private(editor: SiteEditor) -> None:
+    """Through the REST API."""
+    editor.save_private()
 
 
 @when("the editor publishes a post")
@@ -169,8 +185,19 @@ def replicas_are_spread(replicas: tuple[Pod, ...], environment: Environment) -> 
 
 
 def read_page(visitor: WordPressClient, path: str = "/") -> str:
-    """The HTML of a page, by default the front page; raises AssertionError for any status but 200."""
+    """The HTML of a page, by default the front page; raises AssertionError for any status but 200.
+
+    Follows redirects within the site, as to a permalink or to the pages of a language.
+    """
     reply = visitor.request("GET", path)
+    for _ in range(REDIRECTS_MAX):
+        if reply.status_code not in REDIRECTS:
+            break
+        location = urlsplit(reply.headers.get("Location", ""))
+        is_own = location.netloc in ("", visitor.host or urlsplit(visitor.url).netloc)
+        if not is_own or location.path.endswith(".php"):  # the installer or the login is not the page
+            break
+        reply = visitor.request("GET", location._replace(scheme="", netloc="", fragment="").geturl())
     assert reply.status_code == requests.codes.ok, f"expected the page {path}, found status {reply.status_code}"
     return reply.text
 
@@ -179,24 +206,37 @@ def read_page(visitor: WordPressClient, path: str = "/") -> str:
 def list_shows(
     editor: SiteEditor, environment: Environment, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels
 ) -> None:
-    """For visitors who are not logged in. Any replica with a post on its front page shows that the list is there."""
+    """For visitors who are not logged in."""
     visitors = {"virtual address": create_visitor(environment)}
     visitors |= {replica.name: replica_tunnels.at(replica) for replica in replicas}
-    pages: dict[str, str] = {}
-    for path in POSTS:
-        pages = {name: read_page(visitor, path) for name, visitor in visitors.items()}
-        if any(post.title in page for post in editor.posts for page in pages.values()):
-            break
-    assert_no_failures(
-        {
-            name: [
-                f"expected “{post.title}” in the list of posts, found no such post"
-                for post in editor.posts
-                if post.title not in page
-            ]
-            for name, page in pages.items()
+    for post in editor.posts:
+        check_post_is_shown(post, visitors)
+
+
+@then("the editor reads it at the virtual address and on every replica")
+def editor_reads(editor: SiteEditor, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels) -> None:
+    """WordPress shows private posts among the others to an editor who is logged in."""
+    visitors = {"virtual address": editor.client}
+    visitors |= {replica.name: replica_tunnels.at(replica, editor.client) for replica in replicas}
+    for post in editor.posts:
+        check_post_is_shown(post, visitors)
+
+
+def check_post_is_shown(post: Post, visitors: Mapping[str, WordPressClient]) -> None:
+    """The first list of posts that shows the post to any visitor shows it to all; raises AssertionError.
+
+    If the site's theme has no such list, the post's own page takes its place.
+    """
+    places = {**dict.fromkeys(POSTS, "in the list of posts"), f"/?p={post.id}": "on its own page"}
+    failures = {}
+    for path, place in places.items():
+        message = f"expected “{post.title}” {place}, found no such post"
+        failures = {
+            name: failure_unless(post.title in read_page(visitor, path), message) for name, visitor in visitors.items()
         }
-    )
+        if not all(failures.values()):
+            break
+    assert_no_failures(failures)
 
 
 @then("every replica serves it byte for byte")
@@ -304,7 +344,7 @@ def delete_replicas(cluster: Cluster, replicas: tuple[Pod, ...]) -> tuple[Pod, .
     return wait_for_replicas(cluster, len(replicas), frozenset(replica.name for replica in replicas))
 
 
-@then("the list of posts shows the post and every replica serves the image")
+@then("the editor reads the post and every replica serves the image")
 def content_is_there(
     editor: SiteEditor, environment: Environment, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels
 ) -> None:
@@ -315,7 +355,7 @@ def content_is_there(
         )
     except DeadlineExceeded as error:
         raise AssertionError(f"expected the virtual address to respond, found {error.last_state}") from error
-    list_shows(editor, environment, replicas, replica_tunnels)
+    editor_reads(editor, replicas, replica_tunnels)
     every_replica_serves(editor, replicas, replica_tunnels)
 
 

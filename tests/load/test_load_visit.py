@@ -230,6 +230,7 @@ def test_editors_share_one_login_and_mark_their_posts(blog: Blog) -> None:
         journeys.upload(RecordingBrowser(blog))
     assert blog.state.request_counts["POST /wp-login.php"] == 1
     assert [post["title"].startswith(MARK) for post in blog.state.posts.values()] == [True, True]
+    assert {post["status"] for post in blog.state.posts.values()} == {"private"}
     assert all(image.startswith(b"\x89PNG") for image in blog.state.media)
 
 
@@ -316,14 +317,15 @@ def test_comment_cleanup_changes_nothing_that_the_load_test_did_not_write() -> N
         CREATE TABLE blog.wp_commentmeta (comment_id, meta_value);
         INSERT INTO blog.wp_posts VALUES (1, 7), (2, 42);
         INSERT INTO blog.wp_comments VALUES
-            (1, 1, '1', 'a reader'), (2, 2, '1', 'five stars'), (3, 1, '1', '{COMMENT_MARK}a'),
+            (1, 1, '1', '{COMMENT_MARK}tests are slow'), (2, 2, '1', 'five stars'), (3, 1, '1', '{COMMENT_MARK}a'),
             (4, 1, '1', '{COMMENT_MARK}b'), (5, 1, '0', '{COMMENT_MARK}c');
         INSERT INTO blog.wp_commentmeta VALUES (1, 'reader'), (3, 'load'), (999, 'plugin')"""
     )
     for _ in range(2):
         blog.executescript(build_comment_cleanup("blog"))
         assert blog.execute("SELECT ID, comment_count FROM wp_posts").fetchall() == [(1, 5), (2, 42)]
-        assert blog.execute("SELECT comment_content FROM wp_comments").fetchall() == [("a reader",), ("five stars",)]
+        comments = blog.execute("SELECT comment_content FROM wp_comments").fetchall()
+        assert comments == [(f"{COMMENT_MARK}tests are slow",), ("five stars",)]
         assert blog.execute("SELECT meta_value FROM wp_commentmeta").fetchall() == [("reader",), ("plugin",)]
 
 
