@@ -10,12 +10,13 @@ from enum import StrEnum
 from environments.model import Edge, Environment
 
 UNAUTHORISED_SCENARIO = "An unauthorised address gets no PIN and cannot tell"
+EXPIRY_SCENARIO = "An expired PIN is refused"
 PIN_SCENARIOS = (
     "An authorised address gets in by PIN",
     UNAUTHORISED_SCENARIO,
     "Wrong and used PINs are refused",
     "Forged sessions are refused",
-    "An expired PIN is refused",
+    EXPIRY_SCENARIO,
 )
 
 

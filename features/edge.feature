@@ -77,13 +77,6 @@ Feature: The public side
       Then the site's own login opens for them
 
     @acceptance @P10
-    Scenario: An unauthorised address gets no PIN and cannot tell
-      Given a mailbox that can be read
-      When two people ask for the administration, one of them with an unauthorised address
-      Then only the authorised one gets a PIN
-      And both are shown the same page
-
-    @acceptance @P10
     Scenario: Wrong and used PINs are refused
       Given a mailbox that can be read
       When a visitor asks for the administration with an authorised address
@@ -91,16 +84,24 @@ Feature: The public side
       And the right one is accepted once and refused again
 
     @acceptance @P10
-    Scenario: An expired PIN is refused
-      Given a mailbox that can be read
-      Then a PIN that has expired is refused
-
-    @acceptance @P10
     Scenario: Forged sessions are refused
       Given the session of a visitor who is logged in
       Then the session opens the administration
       But altered, unsigned and self-signed copies of it do not
       And what Access has signed for another purpose does not
+
+    @acceptance @P10
+    Scenario: An unauthorised address gets no PIN and cannot tell
+      Given a mailbox that can be read
+      When two people ask for the administration, one of them with an unauthorised address
+      Then only the authorised one gets a PIN
+      And both are shown the same page
+
+    # It waits until the unused PIN of the previous scenario is ten minutes old; other features run in that time.
+    @acceptance @P10
+    Scenario: An expired PIN is refused
+      Given a mailbox that can be read
+      Then a PIN that has expired is refused
 
     @acceptance @P10
     Scenario: Programs show a token of their own

@@ -5,7 +5,14 @@ from pathlib import Path
 
 from lab.atomic_file import write_bytes
 
-NAMES = ("wordpress-db-password", "wordpress-admin-password", "cloudflare-token", "mailbox-token", "backup-password")
+NAMES = (
+    "wordpress-db-password",
+    "wordpress-admin-password",
+    "cloudflare-token",
+    "mailbox-token",
+    "imap-password",
+    "backup-password",
+)
 
 
 def ensure_secrets(state: Path) -> None:

@@ -18,6 +18,7 @@ COMMANDS = {
     "lxc-start": "lxc",
     "lxcfs": "lxcfs",
     "dnsmasq": "dnsmasq-base",
+    "dovecot": "dovecot-imapd",
     "docker-registry": "docker-registry",
     "mmdebstrap": "mmdebstrap",
     "skopeo": "skopeo",

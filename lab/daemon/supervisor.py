@@ -30,6 +30,7 @@ from lab.daemon import certificates, credentials, namespace, network, resources,
 from lab.daemon.cgroup import Cgroup, Membership
 from lab.daemon.child import Child
 from lab.daemon.lock import Lock
+from lab.edge import imap
 from lab.guests.driver import GuestDriver
 from lab.mirror.recipes.images import registry_config
 from lab.paths import Paths
@@ -208,6 +209,7 @@ class Supervisor:
             proxy.write_text(TINYPROXY_CONFIG)
             names = paths.run / "names.conf"
             names.write_text(DNSMASQ_CONFIG)
+            mail = self._prepare_mail()
             in_host_network = ["nsenter", f"--net=/proc/self/fd/{host_network}", "--"]
             arguments = ["--fd", str(mirror_socket.fileno()), "--content", str(self._content)]
             # `realtime` is for those that emulate remote computers: see `Child`.
@@ -237,6 +239,7 @@ class Supervisor:
                     realtime=True,
                 ),
                 Child("names", ["dnsmasq", f"--conf-file={names}"]),
+                Child("mail", mail.argv),
                 Child("registry", ["docker-registry", "serve", str(registry)]),
                 Child(
                     "edge",
@@ -247,6 +250,8 @@ class Supervisor:
                         "serve",
                         "--state",
                         str(paths.state),
+                        "--maildir",
+                        str(mail.maildir),
                         "--fds",
                         *map(str, edge_fds),
                     ],
@@ -258,12 +263,17 @@ class Supervisor:
                 child.start()
                 cleanup.callback(child.stop)
             poll("lxcfs", (lxcfs / "proc/meminfo").exists, timeout_s=10, interval_s=0.05)
-            # The environment file refers to it, so it must exist before the lab is ready.
-            ca_certificate = paths.state / "edge" / certificates.CA_NAME
-            poll("the edge's certificate", ca_certificate.exists, timeout_s=30, interval_s=0.05)
-            driver = GuestDriver(paths, lxcfs, ca_certificate)
+            driver = GuestDriver(paths, lxcfs, paths.state / "edge" / certificates.CA_NAME)
             cleanup.callback(self._end_guests, driver)
             self._run_api(driver, api_socket)
+
+    def _prepare_mail(self) -> imap.ImapServer:
+        """Configure the IMAP server, with the edge's certificate; this creates the edge's CA if there is none."""
+        state, mail = self._paths.state, imap.ImapServer(self._paths.run / "mail")
+        certificate, key, _ = certificates.ensure_certificate(state / "edge", sorted({edge.ADDRESS, *edge.HOSTS}))
+        self._paths.run.chmod(0o755)  # whatever the umask is: Dovecot does not read e-mails as root
+        mail.prepare(edge.ADDRESS, imap.PORT, (state / "imap-password").read_text().strip(), certificate, key)
+        return mail
 
     def _run_api(self, driver: GuestDriver, listening: socket.socket) -> None:
         """Serve the API and start the guests with `onboot`; returns when the daemon must stop."""

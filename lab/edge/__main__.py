@@ -38,10 +38,12 @@ def read_tokens(state: Path) -> dict[str, frozenset[str]]:
     return scopes
 
 
-async def serve(state: Path, public: socket.socket, api: socket.socket, tunnel: socket.socket) -> None:
-    """Serve visitors, the API and cloudflared until SIGTERM or SIGINT."""
+async def serve(
+    state: Path, public: socket.socket, api: socket.socket, tunnel: socket.socket, maildir: Path | None = None
+) -> None:
+    """Serve visitors, the API and cloudflared until SIGTERM or SIGINT; e-mails also go to `maildir`."""
     folder = state / "edge"
-    store, mailbox, logins = Store(folder), Mailbox(), Logins()
+    store, mailbox, logins = Store(folder), Mailbox(maildir), Logins()
     tunnels = Tunnels(store)
     addresses = {str(listening.getsockname()[0]) for listening in (public, api)}
     certificate, key, _ = certificates.ensure_certificate(folder, sorted(addresses.union(HOSTS)))
@@ -91,10 +93,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m lab.edge")
     parser.add_argument("command", choices=["serve"])
     parser.add_argument("--state", type=Path, required=True)
+    parser.add_argument("--maildir", type=Path, help="also deliver e-mails to this Maildir")
     parser.add_argument("--fds", type=int, nargs=3, required=True, metavar=("PUBLIC", "API", "TUNNEL"))
     arguments = parser.parse_args()
     public, api, tunnel = (socket.socket(fileno=fd) for fd in arguments.fds)
-    asyncio.run(serve(arguments.state, public, api, tunnel))
+    asyncio.run(serve(arguments.state, public, api, tunnel, arguments.maildir))
 
 
 if __name__ == "__main__":

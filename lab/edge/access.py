@@ -162,7 +162,13 @@ class Logins:
     verified: dict[str, LoginAttempt] = field(default_factory=dict)
 
     def begin(self, aud: str, host: str, path: str, email: str, *, admitted: bool) -> tuple[str, str | None]:
-        """Start a login; returns its state and PIN. An address that is not admitted gets no PIN."""
+        """Start a login; returns its state and PIN. An address that is not admitted gets no PIN.
+
+        The address's earlier PINs are no longer valid.
+        """
+        for attempt in self.started.values():
+            if attempt.email.lower() == email.lower():
+                attempt.pin = None
         state, pin = secrets.token_urlsafe(24), f"{secrets.randbelow(10**6):06d}" if admitted else None
         self.started[state] = LoginAttempt(aud, host, path, email, pin, time.monotonic() + PIN_LIFE_S)
         return state, pin
@@ -185,7 +191,11 @@ class Logins:
             or not hmac.compare_digest(attempt.pin, pin.strip())
         ):
             return None
-        del self.started[state]
+        attempt.pin = None
+        return self.prove(attempt)
+
+    def prove(self, attempt: LoginAttempt) -> str:
+        """A new proof that the visitor of `attempt` is logged in."""
         proof = secrets.token_urlsafe(24)
         self.verified[proof] = attempt
         return proof

@@ -14,6 +14,7 @@ from starlette.types import Receive, Scope, Send
 
 from lab.edge import TEAM_DOMAIN
 from lab.edge.access import (
+    LoginAttempt,
     Logins,
     Signer,
     admits_email,
@@ -30,9 +31,11 @@ from lab.edge.tunnel import NoConnector, OriginUnreachable, Tunnels, request_hea
 SESSION, APP_SESSION = "CF_Authorization", "CF_AppSession"
 CLIENT_ID, CLIENT_SECRET = "cf-access-client-id", "cf-access-client-secret"
 TEAM = f"haproof.{TEAM_DOMAIN}"  # the host of its login pages
+TEAM_SESSION = {"aud": TEAM}  # like an application: the audience of the session cookie at that host
 PRIVATE = {"Cache-Control": "private, max-age=0, no-store, no-cache, must-revalidate"}
 LOGIN, AUTHORIZED = "/cdn-cgi/access/login/", "/cdn-cgi/access/authorized"
-SEND, VERIFY = "/cdn-cgi/access/onetimepin/send", "/cdn-cgi/access/onetimepin/verify"
+# Cloudflare does not document its forms; these are the requests of other clients that log in by PIN.
+SEND, VERIFY = "/cdn-cgi/access/verify-code/", "/cdn-cgi/access/callback"
 # Request headers that visitors could forge; the edge sets them itself.
 FORGEABLE = frozenset({"cf-connecting-ip", "x-forwarded-for", "x-forwarded-proto", "x-real-ip", "host"})
 # Headers with this prefix are the edge's commands to cloudflared, such as new rules. Those of visitors are dropped.
@@ -53,6 +56,11 @@ def page(title: str, body: str, status: int = 200) -> HTMLResponse:
     """A page that the edge itself returns."""
     text = f"<!doctype html><html lang=en><meta charset=utf-8><title>{title}</title><h1>{title}</h1>{body}</html>"
     return HTMLResponse(text, status, headers={**PRIVATE, "Server": "cloudflare"})
+
+
+def redirect_to_site(host: str, proof: str) -> Response:
+    """The redirect after a login: the public host exchanges the proof for its session cookie."""
+    return RedirectResponse(f"https://{host}{AUTHORIZED}?{urlencode({'nonce': proof})}", 302, headers=PRIVATE)
 
 
 class Edge:
@@ -81,48 +89,64 @@ class Edge:
         path = request.url.path
         if path.startswith(LOGIN) and request.method == "GET":
             return self._ask_for_address(path.removeprefix(LOGIN), request)
-        if path == SEND and request.method == "POST":
-            return self._send_pin(await request.form())
-        if path == VERIFY and request.method == "POST":
-            return self._verify_pin(await request.form())
+        if path.startswith(SEND) and request.method == "POST":
+            return self._send_pin(path.removeprefix(SEND), request, str((await request.form()).get("email", "")))
+        if path.startswith(SEND) and request.method == "GET":
+            return self._ask_for_pin(request.query_params.get("nonce", ""))
+        if path == VERIFY:  # by the form, or by the link in the e-mail
+            return self._verify_pin(await request.form() if request.method == "POST" else request.query_params)
         return page("Not found", "", 404)
 
+    def _find_app(self, aud: str | None) -> Resource | None:
+        return next((app for app in self._store.all("apps") if app["aud"] == aud), None)
+
     def _ask_for_address(self, host: str, request: Request) -> Response:
-        app = next((a for a in self._store.all("apps") if a["aud"] == request.query_params.get("kid")), None)
+        app = self._find_app(request.query_params.get("kid"))
         if app is None:
             return page("Unable to find your Access application!", "", 404)
         if not any(p["type"] == "onetimepin" for p in self._store.all("identity_providers")):
             return page("No way to log in is set up", "", 403)
-        hidden = {"kid": app["aud"], "host": host, "redirect_url": request.query_params.get("redirect_url", "/")}
-        return page("Sign in", form(SEND, hidden, "email", "email", "Send me a code"))
+        email = self._signer.read_email(request.cookies.get(SESSION, ""), TEAM_SESSION)
+        if email and admits_email(app, self._policies(), email):  # single sign-on
+            path = request.query_params.get("redirect_url", "/")
+            return redirect_to_site(host, self._logins.prove(LoginAttempt(app["aud"], host, path, email, None, 0)))
+        action = f"https://{TEAM}{SEND}{quote(host)}?{request.url.query}"
+        return page("Sign in", form(action, {"client_id": ""}, "email", "email", "Send me a code"))
 
-    def _send_pin(self, form_data: Any) -> Response:
-        app = next((a for a in self._store.all("apps") if a["aud"] == form_data.get("kid")), None)
+    def _send_pin(self, host: str, request: Request, email: str) -> Response:
+        app = self._find_app(request.query_params.get("kid"))
         if app is None:
             return page("Unable to find your Access application!", "", 404)
-        email = str(form_data.get("email", "")).strip()
-        admitted = admits_email(app, self._policies(), email)
-        path = str(form_data.get("redirect_url", "/"))
-        state, pin = self._logins.begin(app["aud"], str(form_data.get("host", "")), path, email, admitted=admitted)
+        email, path = email.strip(), request.query_params.get("redirect_url", "/")
+        admitted = email.isprintable() and admits_email(app, self._policies(), email)
+        state, pin = self._logins.begin(app["aud"], host, path, email, admitted=admitted)
         if pin:
-            self._mailbox.send(email, f"Your code is {pin}")
-        return self._ask_for_pin(state)
+            link = f"https://{TEAM}{VERIFY}?{urlencode({'nonce': state, 'code': pin})}"
+            self._mailbox.send_pin(email, host, pin, link)
+        query = urlencode({**request.query_params, "nonce": state})
+        return RedirectResponse(f"https://{TEAM}{SEND}{quote(host)}?{query}", 302, headers=PRIVATE)
 
-    def _ask_for_pin(self, state: str, message: str = "", status: int = 200) -> Response:
+    def _ask_for_pin(self, state: str) -> Response:
         """The same page for all addresses, so that it does not reveal which ones are authorised."""
-        text = "<p>A code has been sent, if this address may enter. It is good for ten minutes.</p>"
-        return page(
-            "Enter the code", message + text + form(VERIFY, {"nonce": state}, "code", "text", "Sign in"), status
-        )
+        attempt = self._logins.started.get(state)
+        if attempt is None:
+            return page("Invalid login session", "", 400)
+        text = f"<p>A code has been sent to {escape(attempt.email)}, if this address may enter.</p>"
+        return page("Enter the code", text + form(VERIFY, {"nonce": state}, "code", "text", "Sign in"))
 
     def _verify_pin(self, form_data: Any) -> Response:
         state = str(form_data.get("nonce", ""))
         attempt = self._logins.started.get(state)
+        if attempt is None:
+            return page("Invalid login session", "", 400)
         proof = self._logins.verify_pin(state, str(form_data.get("code", "")))
-        if proof is None or attempt is None:
-            return self._ask_for_pin(state, "<p>That code is not valid.</p>", 401)
-        query = urlencode({"nonce": proof, "redirect_url": attempt.path})
-        return RedirectResponse(f"https://{attempt.host}{AUTHORIZED}?{query}", 302, headers=PRIVATE)
+        if proof is None:
+            query = urlencode({"kid": attempt.aud, "redirect_url": attempt.path})
+            return RedirectResponse(f"https://{TEAM}{LOGIN}{attempt.host}?{query}", 302, headers=PRIVATE)
+        response = redirect_to_site(attempt.host, proof)
+        session = self._signer.sign(TEAM_SESSION, {"email": attempt.email, "type": "org"})
+        response.set_cookie(SESSION, session, secure=True, httponly=True, path="/")
+        return response
 
     # -- a public host
 
@@ -166,7 +190,7 @@ class Edge:
     def _authorize(self, host: str, request: Request) -> Response:
         """End a login: exchange the proof of the right PIN, which is valid once, for a session cookie of this host."""
         attempt = self._logins.redeem(request.query_params.get("nonce", ""), host)
-        app = next((a for a in self._store.all("apps") if attempt and a["aud"] == attempt.aud), None)
+        app = self._find_app(attempt.aud) if attempt else None
         if attempt is None or app is None:
             return page("Forbidden", "<p>This login is not valid, or was used before.</p>", 403)
         # Only a path of this host, to prevent an open redirect.
@@ -240,4 +264,4 @@ def form(action: str, hidden: dict[str, str], name: str, kind: str, label: str) 
     """An HTML form with one field."""
     fields = "".join(f'<input type=hidden name="{escape(k)}" value="{escape(v)}">' for k, v in hidden.items())
     field = f'<label>{escape(name)} <input type="{kind}" name="{name}" required></label>'
-    return f'<form method=post action="{action}">{fields}{field}<button>{escape(label)}</button></form>'
+    return f'<form method=post action="{escape(action)}">{fields}{field}<button>{escape(label)}</button></form>'

@@ -9,6 +9,7 @@ import asyncio
 import base64
 import hmac
 import json
+import secrets
 import socket
 import uuid
 from collections.abc import AsyncIterator
@@ -28,6 +29,7 @@ RPC: Any = capnp.load(str(Path(__file__).with_name("registration.capnp")))
 PURPOSE_HEADER = "cf-cloudflared-proxy-connection-upgrade"  # header of the edge's own requests: what they are for
 RESPONSE_HEADERS, RESPONSE_META = "cf-cloudflared-response-headers", "cf-cloudflared-response-meta"
 RESPONSE_TIMEOUT_S = 100.0  # as Cloudflare: error 524 after that
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RULES_TIMEOUT_S = 5.0
 GRACE_S = 30.0  # how long cloudflared waits for requests in progress before it exits
 
@@ -199,10 +201,21 @@ class Tunnels:
 
         The caller closes the stream. Raises NoConnector, OriginUnreachable, and TimeoutError when no response comes.
         """
-        connections = [c for c in self.connected.get(tunnel, ()) if not c.leaving]
-        if not connections:
-            raise NoConnector("no cloudflared is connected")
-        client = min((connection.client for connection in connections), key=lambda client: len(client.streams))
+        tried: list[Connection] = []
+        while untried := [c for c in self.connected.get(tunnel, ()) if not c.leaving and c not in tried]:
+            # Cloudflare promises no steering: a connection that hangs gets its share until it is known to be lost.
+            tried.append(secrets.choice(untried))
+            try:
+                return await self._request_on(tried[-1].client, headers, body)
+            except NoConnector:
+                # It promises retries. The origin may have got the request, so only a safe one is repeated (RFC 9110).
+                if body is not None or dict(headers)[":method"] not in SAFE_METHODS:
+                    raise
+        raise NoConnector("no cloudflared is connected")
+
+    async def _request_on(
+        self, client: Client, headers: Headers, body: AsyncIterator[bytes] | None
+    ) -> tuple[int, Headers, Stream]:
         try:
             with ExitStack() as on_failure:
                 stream = client.request(headers, has_body=body is not None)

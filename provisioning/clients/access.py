@@ -1,12 +1,14 @@
 """Logs in through Cloudflare Access as a person does: login page, PIN by e-mail, session cookie."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
+from http import HTTPStatus
 from urllib.parse import quote, urljoin, urlsplit
 
 import requests
-from bs4 import BeautifulSoup, Tag
+from bs4 import BeautifulSoup
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import OtpInbox
@@ -18,6 +20,9 @@ TEAM = re.compile(r"[a-z0-9-]+\.cloudflareaccess\.com")
 LOGIN_PATH = "/cdn-cgi/access/login/"
 SESSION_COOKIE = "CF_Authorization"
 PIN = re.compile(r"\b\d{6}\b")
+# Cloudflare does not document its forms. The PIN's field is called `code`; a field without a type takes text.
+PIN_FIELDS = 'input[name="code"], input[name]:not([type])'
+PIN_LIFE_S = 600  # a PIN also ends when another one is requested for its address
 TIMEOUT_S = 30
 REDIRECTS = 5
 
@@ -49,6 +54,16 @@ class InboxClient:
 
     mailbox: OtpInbox
     ca: str | None
+    delivery_s: float = 20
+    silence_s: float = 3
+
+    def receives(self, address: str) -> bool:
+        """It has the e-mails to every address."""
+        return True
+
+    def expect_pin(self, address: str) -> Callable[[float], str | None]:
+        """See `PinSource.expect_pin`."""
+        return partial(self.pin, address, len(self.to(address)))
 
     def to(self, address: str) -> list[str]:
         """The e-mails to an address, oldest first."""
@@ -85,6 +100,19 @@ class InboxClient:
             return None
 
 
+def _describe(reply: requests.Response) -> str:
+    """The URL and status of a response, without the query, which may contain a token."""
+    return f"{reply.url.partition('?')[0]} returned {reply.status_code}"
+
+
+def outline_page(page: requests.Response, address: str) -> list[object]:
+    """What a visitor can tell from a page of the login, without the address and the tokens of this one login."""
+    document = BeautifulSoup(page.text, "html.parser")
+    elements = [(tag.name, tag.get("name"), tag.get("class")) for tag in document.select("*")]
+    text = re.sub(re.escape(address), "", document.get_text(" ", strip=True), flags=re.IGNORECASE)
+    return [page.status_code, urlsplit(page.url).path, sorted(page.headers), elements, text]
+
+
 @dataclass
 class AccessLogin:
     """One login in one browser session: call `begin`, `request_pin` and `enter_pin` in this order.
@@ -108,32 +136,44 @@ class AccessLogin:
         self.page = self._open(where)
 
     def submit_field(self, field_type: str, value: str) -> requests.Response:
-        """Submit the page's form, with `value` in its field of type `field_type`."""
-        form = BeautifulSoup(self.page.text, "html.parser").find("form")
-        fields = form.find_all("input") if isinstance(form, Tag) else []
-        values = {str(field["name"]): str(field.get("value", "")) for field in fields if field.get("name")}
-        field_name = next((str(field["name"]) for field in fields if field.get("type") == field_type), None)
-        if not isinstance(form, Tag) or field_name is None:
-            raise LoginError(f"{self.page.url} returned {self.page.status_code}, without a field of type {field_type}")
-        action = urljoin(self.page.url, str(form.get("action") or ""))
-        return self.browser.post(action, data={**values, field_name: value}, allow_redirects=False, timeout=TIMEOUT_S)
+        """Submit the form that has a field of type `field_type`, with `value` in it. Redirects are not followed."""
+        selector = f'input[name][type="{field_type}"]' + (f", {PIN_FIELDS}" if field_type == "text" else "")
+        for form in BeautifulSoup(self.page.text, "html.parser").select("form"):
+            if wanted := form.select_one(selector):
+                values = {str(field["name"]): str(field.get("value", "")) for field in form.select("input[name]")}
+                action = urljoin(self.page.url, str(form.get("action") or ""))
+                data = {**values, str(wanted["name"]): value}
+                return self.browser.post(action, data=data, allow_redirects=False, timeout=TIMEOUT_S)
+        raise LoginError(f"{_describe(self.page)}, without a field of type {field_type}")
 
     def request_pin(self, address: str) -> requests.Response:
-        """Request a PIN for an address; returns the page on which to enter it."""
-        self.page = self.submit_field("email", address)
+        """Request a PIN for an address; returns the page on which to enter it, to which Access redirects."""
+        *_, self.page = self._follow(self.submit_field("email", address))
         return self.page
 
     def enter_pin(self, pin: str) -> Secret | None:
         """Enter a PIN; returns the session cookie, or None if the PIN is rejected. You can then enter another one."""
-        reply = self.submit_field("text", pin)
-        for _ in range(REDIRECTS):
+        # With the team's session of an earlier login, the login page would let the browser in whatever the PIN is.
+        del self.browser.cookies[SESSION_COOKIE]  # of all hosts, if any
+        for reply in self._follow(self.submit_field("text", pin)):
+            # The team's host sets a cookie of the same name, which does not open the public host.
+            if urlsplit(reply.url).hostname == self.public.name and (session := reply.cookies.get(SESSION_COOKIE)):
+                return Secret(session)
+        return None
+
+    def _follow(self, reply: requests.Response) -> Iterator[requests.Response]:
+        """`reply`, and the response to each redirect. A failure of the service is an error, never a rejection."""
+        for _ in range(REDIRECTS + 1):
+            if (
+                reply.status_code == HTTPStatus.TOO_MANY_REQUESTS
+                or reply.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR
+            ):
+                raise LoginError(_describe(reply))
+            yield reply
             if not reply.is_redirect:
-                return None
+                return
             reply = self._open(urljoin(reply.url, reply.headers["Location"]))
-            for cookie in reply.cookies:
-                if cookie.name == SESSION_COOKIE:
-                    return Secret(cookie.value)
-        raise LoginError(f"more than {REDIRECTS} redirects after the PIN, the last one to {reply.url}")
+        raise LoginError(f"more than {REDIRECTS} redirects; {_describe(reply)}")
 
     def _open(self, url: str) -> requests.Response:
         return self.browser.get(url, allow_redirects=False, timeout=TIMEOUT_S)

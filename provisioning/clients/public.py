@@ -98,6 +98,7 @@ class PublicHost:
         """A session with cookies and redirects, like a browser; `address` and `ca` are used for all hosts."""
         session = requests.Session()
         session.trust_env = False
+        session.headers["User-Agent"] = USER_AGENT
         if self.ca:
             session.verify = self.ca
         if self.proxy:

@@ -4,9 +4,8 @@ import json
 import re
 import secrets
 import xmlrpc.client
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
@@ -16,16 +15,20 @@ import requests
 from cryptography.hazmat.primitives.asymmetric import rsa
 from pytest_bdd import given, then, when
 
+from certificate.pytest_plugin import get_template
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import Emulated, NotApplicable, NotTested
+from environments.edge_gaps import EXPIRY_SCENARIO, EdgeNeed, forecast_edge_gaps
 from environments.model import NO_EDGE, Environment, Machine
 from environments.roles import Role
 from environments.secret import Secret
 from provisioning.actions.site import NAMESPACE
-from provisioning.clients.access import AccessLogin, InboxClient, redirects_to_login
+from provisioning.clients.access import PIN_LIFE_S, InboxClient, outline_page, redirects_to_login
 from provisioning.clients.cloudflare import PERMISSION_DENIED, PROTECTED, Account, ServiceToken
 from provisioning.clients.kubernetes import Cluster
-from provisioning.clients.public import PublicHost, PublicResponse, connect
+from provisioning.clients.outside import Outside, OutsideUnusable, open_outside
+from provisioning.clients.pins import PinSource, open_pin_source
+from provisioning.clients.public import PublicHost, PublicResponse
 from provisioning.clients.wordpress import (
     BEHIND_TLS,
     ApplicationPassword,
@@ -39,17 +42,15 @@ from provisioning.edge.publish import build_ingress_rules, build_people_policy, 
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod, run_in_pods
+from steps.site.pins import ADMINISTRATION, PinRequest, request_pin, require_pin, submit_address, wait_for_expiry
 from steps.site.wordpress import AS_SITE, SiteEditor, create_visitor, read_page
 
-PIN_TIMEOUT_S, NO_PIN_TIMEOUT_S = 20, 3
 PUBLIC_TIMEOUT_S = 15
-PIN_LIFE_S = 600
 SSH_PORT = 22
 # SSH, HTTP, HTTPS, rpcbind, etcd, NFS, MySQL, Kubernetes and kubelet.
 SERVICE_PORTS = (SSH_PORT, 80, 111, 443, 2049, 2379, 3306, 6443, 10250)
 CONNECT_TIMEOUT_S = 3
 CORRECTIONS_MAX = 3
-ADMINISTRATION = "/wp-admin/"
 # PHP: the installed version, and those that api.wordpress.org offers at this moment.
 OFFERED_UPDATES = (
     "require '/var/www/html/wp-load.php'; delete_site_transient('update_core'); wp_version_check([], true); "
@@ -64,6 +65,7 @@ PAGES = (
     "/?s=haproof",
     "/index.php?rest_route=/",
     "/index.php?rest_route=/wp/v2/posts",
+    "/index.php?rest_route=/wp/v2/media",
     "/wp-includes/css/dashicons.min.css",
     "/wp-content/",
     "/robots.txt",
@@ -89,13 +91,15 @@ SPELLINGS = (
 )
 
 
-@dataclass(frozen=True)
-class PinRequest:
-    """The request for a PIN: the login, the page that followed, and the PIN, or None if no e-mail arrived."""
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Test the expiry of a PIN late, so that the PIN gets older while other scenarios run."""
+    items.sort(key=lambda item: getattr(get_template(item), "name", "") == EXPIRY_SCENARIO)
 
-    login: AccessLogin
-    page: requests.Response
-    pin: str | None
+
+def require(environment: Environment, need: EdgeNeed) -> None:
+    """Raise NotTested if the environment file lacks what a scenario needs."""
+    if gaps := [str(gap) for gap in forecast_edge_gaps(environment) if gap.need is need]:
+        raise NotTested("; ".join(gaps))
 
 
 @pytest.fixture(autouse=True)
@@ -195,37 +199,36 @@ def no_port(target: Session) -> None:
 
 
 @given("a place outside where visitors are", target_fixture="outside")
-def outside(environment: Environment) -> str:
-    """An HTTP proxy outside the target's networks, from the environment file."""
-    if environment.public_side.proxy is None:
-        raise NotTested("this computer is inside the target's networks; set edge.proxy to an HTTP proxy outside them")
-    return str(environment.public_side.proxy)
+def outside(environment: Environment) -> Outside:
+    """An SSH server or an HTTP proxy outside the target's networks, from the environment file."""
+    require(environment, EdgeNeed.OUTSIDE)
+    return open_outside(environment.public_side)
 
 
 @then("from there the public host answers, and no machine of the target and no virtual address does")
-def no_direct_access(outside: str, public: PublicHost, environment: Environment) -> None:
-    """Tries TCP connections to the ports of their services."""
-    assert public.get("/").status == requests.codes.ok, (
-        "the public host does not respond through the proxy, so nothing was tested"
-    )
+def no_direct_access(outside: Outside, public: PublicHost, environment: Environment) -> None:
+    """Tries TCP connections to the ports of their services, also at the router's public addresses."""
     places = {f"{m.name} {a}": str(a) for m in environment.machines for a in m.addresses.values()}
     places["the virtual address"] = str(environment.wordpress.vip)
     places |= {f"the virtual address of {role}": str(a) for role, a in environment.virtual_addresses.items()}
-
-    def check_port(place: tuple[str, int]) -> list[str]:
-        try:
-            connect(*place, outside, CONNECT_TIMEOUT_S).close()
-        except OSError:
-            return []
-        return [f"expected no connection to port {place[1]}, found one"]
-
-    pairs = [(name, (address, port)) for name, address in places.items() for port in SERVICE_PORTS]
-    with ThreadPoolExecutor(len(places)) as pool:
-        answers = list(pool.map(check_port, [place for _, place in pairs]))
+    places |= {f"the router's {a}": str(a) for a in environment.public_side.router_addresses}
+    endpoints = [(address, port) for address in places.values() for port in SERVICE_PORTS]
+    try:
+        if not outside.find_open([(public.address or public.name, public.port)], PUBLIC_TIMEOUT_S):
+            raise NotTested("the place outside does not reach the public host, so its other results prove nothing")
+        reached = outside.find_open(endpoints, CONNECT_TIMEOUT_S)
+    except OutsideUnusable as error:
+        raise NotTested(str(error)) from error
+    status = public.get("/").status
+    assert status == requests.codes.ok, f"expected the public host to respond with 200, found {status}"
     assert_no_failures(
         {
-            name: [line for (n, _), failures in zip(pairs, answers, strict=True) if n == name for line in failures]
-            for name in places
+            name: [
+                f"expected no connection to port {port}, found one"
+                for port in SERVICE_PORTS
+                if (address, port) in reached
+            ]
+            for name, address in places.items()
         }
     )
 
@@ -403,41 +406,32 @@ def session_duration(account: Account, environment: Environment) -> None:
 
 
 @given("a mailbox that can be read", target_fixture="inbox")
-def mailbox(environment: Environment) -> InboxClient:
-    """The test inbox in the environment file; without it, nothing can receive a PIN."""
-    if environment.public_side.mailbox is None:
-        raise NotTested("the environment has no test inbox that receives PINs (edge.mailbox)")
-    if not environment.public_side.admin_emails:
-        raise NotTested("the environment authorises only domains, and the test needs an address (edge.admin_emails)")
-    return InboxClient(environment.public_side.mailbox, environment.public_side.ca)
+def mailbox(environment: Environment) -> PinSource:
+    """The mailbox, the person or the test inbox of the environment file; without one, nothing can receive a PIN."""
+    require(environment, EdgeNeed.PINS)
+    return open_pin_source(environment.public_side)
 
 
-def request_pin(public: PublicHost, inbox: InboxClient, address: str, timeout_s: float = PIN_TIMEOUT_S) -> PinRequest:
-    """Open the administration, and request a PIN at the login page."""
-    login, emails_before = AccessLogin(public), len(inbox.to(address))
-    login.begin(ADMINISTRATION)
-    page = login.request_pin(address)
-    return PinRequest(login, page, inbox.pin(address, emails_before, timeout_s))
-
-
-def require_pin(pin_request: PinRequest) -> str:
-    """The PIN; raises AssertionError if none arrived."""
-    assert pin_request.pin, "expected a PIN at an authorised address, found no e-mail"
-    return pin_request.pin
+@pytest.fixture(scope="session")
+def unused_pins() -> dict[str, PinRequest]:
+    """The latest request for each address, if no scenario enters its PIN."""
+    return {}
 
 
 @when("a visitor asks for the administration with an authorised address", target_fixture="pin_request")
-def authorised(public: PublicHost, inbox: InboxClient, environment: Environment) -> PinRequest:
+def authorised(
+    public: PublicHost, inbox: PinSource, environment: Environment, unused_pins: dict[str, PinRequest]
+) -> PinRequest:
     """Uses the first address in the environment file."""
+    unused_pins.clear()  # a new PIN cancels the previous one
     return request_pin(public, inbox, environment.public_side.admin_emails[0])
 
 
 @when("a visitor asks for the administration with an authorised address and enters the PIN", target_fixture="session")
 @given("the session of a visitor who is logged in", target_fixture="session")
-def logged_in(public: PublicHost, environment: Environment) -> Secret:
+def logged_in(public: PublicHost, environment: Environment, unused_pins: dict[str, PinRequest]) -> Secret:
     """The session cookie."""
-    inbox = mailbox(environment)
-    pin_request = request_pin(public, inbox, environment.public_side.admin_emails[0])
+    pin_request = authorised(public, mailbox(environment), environment, unused_pins)
     session = pin_request.login.enter_pin(require_pin(pin_request))
     assert session, "expected a login with the right PIN, found it rejected"
     return session
@@ -465,10 +459,19 @@ def opened(public: PublicHost, session: Secret) -> None:
     "two people ask for the administration, one of them with an unauthorised address",
     target_fixture="pin_requests",
 )
-def two_people(public: PublicHost, inbox: InboxClient, environment: Environment) -> tuple[PinRequest, PinRequest]:
-    """The authorised one comes first, to show that the inbox works."""
-    authorised = request_pin(public, inbox, environment.public_side.admin_emails[0])
-    return authorised, request_pin(public, inbox, "stranger@example.net", NO_PIN_TIMEOUT_S)
+def two_people(
+    public: PublicHost, inbox: PinSource, environment: Environment, unused_pins: dict[str, PinRequest]
+) -> tuple[PinRequest, PinRequest]:
+    """The unauthorised one asks first: when the other one's PIN has arrived, its own has had as much time."""
+    require(environment, EdgeNeed.UNAUTHORISED_ADDRESS)
+    address = str(environment.public_side.unauthorised_email)
+    if not inbox.receives(address):
+        raise NotTested(f"the mailbox has no e-mail to {address}, so a missing PIN proves nothing; send one to it")
+    wait_for_pin = inbox.expect_pin(address)
+    unauthorised = submit_address(public, address)
+    admitted = authorised(public, inbox, environment, unused_pins)
+    unused_pins[admitted.address] = admitted
+    return admitted, replace(unauthorised, pin=wait_for_pin(inbox.silence_s))
 
 
 @then("only the authorised one gets a PIN")
@@ -481,11 +484,8 @@ def one_pin(pin_requests: tuple[PinRequest, PinRequest]) -> None:
 
 @then("both are shown the same page")
 def same_page(pin_requests: tuple[PinRequest, PinRequest]) -> None:
-    """Ignores the values of hidden fields, which differ for every visitor."""
-    authorised, unauthorised = (
-        (request.page.status_code, sorted(request.page.headers), re.sub(r'value="[^"]*"', "", request.page.text))
-        for request in pin_requests
-    )
+    """Ignores the address itself, and the tokens that differ for every visitor."""
+    authorised, unauthorised = (outline_page(request.page, request.address) for request in pin_requests)
     assert authorised == unauthorised, "expected the same page for both addresses, found different ones"
 
 
@@ -509,13 +509,21 @@ def used_pin(pin_request: PinRequest) -> None:
 
 
 @then("a PIN that has expired is refused")
-def expired_pin(public: PublicHost, inbox: InboxClient, environment: Environment) -> None:
-    """Only an emulated inbox can make a PIN older."""
-    if not inbox.mailbox.ages:
-        raise NotApplicable(f"a real PIN lasts {PIN_LIFE_S // 60} minutes, longer than a scenario waits")
+def expired_pin(
+    public: PublicHost,
+    inbox: PinSource,
+    environment: Environment,
+    unused_pins: dict[str, PinRequest],
+    say: Callable[[str], None],
+) -> None:
+    """Takes the unused PIN of an earlier scenario, if there is one, and waits for the rest of its life."""
     address = environment.public_side.admin_emails[0]
-    pin_request = request_pin(public, inbox, address)
-    inbox.age(address, PIN_LIFE_S)
+    pin_request = unused_pins.pop(address, None) or request_pin(public, inbox, address)
+    require_pin(pin_request)
+    if isinstance(inbox, InboxClient) and inbox.mailbox.ages:
+        inbox.age(address, PIN_LIFE_S)
+    else:
+        wait_for_expiry(pin_request, say)
     assert pin_request.login.enter_pin(require_pin(pin_request)) is None, (
         "expected an expired PIN to be rejected, found it accepted"
     )

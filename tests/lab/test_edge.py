@@ -46,10 +46,10 @@ from lab.edge.access import (
 )
 from lab.edge.public import remove_connection_headers
 from lab.edge.store import Store
-from lab.edge.tunnel import PURPOSE_HEADER
+from lab.edge.tunnel import PURPOSE_HEADER, Connection, NoConnector, Tunnels, request_headers
 from lab.mirror import versions
 from provisioning.action import Action, ActionFailed
-from provisioning.clients.access import AccessLogin, InboxClient
+from provisioning.clients.access import AccessLogin, InboxClient, outline_page
 from provisioning.clients.cloudflare import Account, IngressRule, Permission, Policy
 from provisioning.clients.public import PublicHost, PublicResponse
 from provisioning.clients.wordpress import WordPressClient
@@ -545,6 +545,25 @@ def test_connection_without_ping_replies_is_closed(monkeypatch: pytest.MonkeyPat
     asyncio.run(send_request())
 
 
+@pytest.mark.parametrize(("method", "results"), [("GET", {"served"}), ("POST", {"served", "failed"})])
+def test_hanging_connection_gets_requests_and_safe_ones_are_retried(tmp_path: Path, method, results) -> None:
+    """The lost connection is the busier one, as after a power cut; the edge does not avoid it."""
+    lost, healthy = mock.Mock(streams=dict.fromkeys(range(9))), mock.Mock(streams={})
+    lost.request.return_value.headers = mock.AsyncMock(side_effect=http2.ConnectionLost)
+    healthy.request.return_value.headers = mock.AsyncMock(return_value={":status": "200"})
+    tunnels = Tunnels(Store(tmp_path), {"tunnel": [Connection(lost), Connection(healthy)]})
+
+    async def send() -> str:
+        try:
+            await tunnels.request("tunnel", request_headers(method, HOST, "/", []), None)
+        except NoConnector:
+            return "failed"
+        return "served"
+
+    assert {asyncio.run(send()) for _ in range(64)} == results
+    assert lost.request.called
+
+
 # -- Access: logins
 
 
@@ -595,9 +614,7 @@ def test_unauthorised_address_gets_the_same_page_but_no_pin(site: LiveEdge) -> N
     (login, pin), (unauthorised_login, no_pin) = request_pin(site), request_pin(site, "unlisted@example.net")
     assert (bool(pin), no_pin) == (True, None)
     assert unauthorised_login.page.status_code == login.page.status_code == 200
-    nonce = re.compile(r'value="[^"]+"')
-    assert nonce.sub("", unauthorised_login.page.text) == nonce.sub("", login.page.text)
-    assert set(unauthorised_login.page.headers) == set(login.page.headers)
+    assert outline_page(unauthorised_login.page, "unlisted@example.net") == outline_page(login.page, ADMIN)
 
 
 def test_wrong_used_and_guessed_pins_are_rejected(site: LiveEdge) -> None:

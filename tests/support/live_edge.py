@@ -160,13 +160,14 @@ class LiveEdge:
 
 
 @contextmanager
-def live_edge(folder: Path) -> Iterator[LiveEdge]:
+def live_edge(folder: Path, maildir: Path | None = None) -> Iterator[LiveEdge]:
     """Run an edge with an empty account until the block ends."""
     credentials.ensure_secrets(folder)
     listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
     descriptors = [listener.fileno() for listener in listeners]
     ports = [listener.getsockname()[1] for listener in listeners]
     command = [sys.executable, "-m", "lab.edge", "serve", "--state", str(folder), "--fds", *map(str, descriptors)]
+    command += ["--maildir", str(maildir)] if maildir else []
     with subprocess.Popen(command, cwd=CHECKOUT, pass_fds=descriptors, stdout=subprocess.DEVNULL) as process:
         for listener in listeners:
             listener.close()

@@ -53,14 +53,13 @@ def accept_any_secret() -> None:
 
 def reveal_unauthorised_address() -> None:
     """Return another page if the address is not authorised."""
-    original = public.Edge._send_pin
+    original = public.Edge._ask_for_pin
 
-    def send_pin(edge: public.Edge, form_data: Any) -> Any:
-        response = original(edge, form_data)
-        admitted = admits_email(edge._store.all("apps")[0], edge._policies(), str(form_data.get("email", "")))
-        return response if admitted else public.page("Enter the code", "<p>This address may not enter.</p>", 403)
+    def ask_for_pin(edge: public.Edge, state: str) -> Any:
+        admitted = admits_email(edge._store.all("apps")[0], edge._policies(), edge._logins.started[state].email)
+        return original(edge, state) if admitted else public.page("Enter the code", "<p>You may not enter.</p>")
 
-    patch.object(public.Edge, "_send_pin", send_pin).start()
+    patch.object(public.Edge, "_ask_for_pin", ask_for_pin).start()
 
 
 DEFECTS: Mapping[str, Callable[[], None]] = {
