@@ -17,7 +17,7 @@ SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 # What the lab uses of Debian: system containers and virtual machines, the mirror's builders, the registry; below, what
 # compiles NDB.
 PACKAGES := ca-certificates chromium debootstrap dnsmasq-base dpkg-dev e2fsprogs fdisk gcc genisoimage gpg gpg-agent gpgv iproute2 iptables \
-	docker-registry libc6-dev lxc lxcfs mmdebstrap nftables openssh-client openssl patchelf python3-venv qemu-system-x86 restic skopeo tinyproxy-bin umoci \
+	docker-registry dovecot-imapd libc6-dev lxc lxcfs mmdebstrap nftables openssh-client openssl patchelf python3-venv qemu-system-x86 restic skopeo tinyproxy-bin umoci \
 	binutils bison cmake g++ liblz4-dev libncurses-dev libssl-dev libtirpc-dev libzstd-dev ninja-build pkg-config \
 	rpcsvc-proto zlib1g-dev zstd
 
@@ -81,10 +81,12 @@ bench: setup ## how long things take here, as a table; not a test. COLD=1: every
 
 setup: $(VENV)/.synced ## system packages and the Python environment
 
+# Debian starts a mail server with its package; only the lab and the tests need one, and they start their own.
 $(VENV)/.synced: requirements.lock Makefile
 	@missing=$$(for p in $(PACKAGES); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \
 	if [ -n "$$missing" ]; then echo "installing" $$missing; \
-	$(SUDO) apt-get -qq update && DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get -qq -y --no-install-recommends install $$missing >/dev/null; fi
+	$(SUDO) apt-get -qq update && DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get -qq -y --no-install-recommends install $$missing >/dev/null; fi; \
+	case $$missing in *dovecot*) $(SUDO) systemctl disable --now dovecot.service dovecot.socket 2>/dev/null || true;; esac
 	@test -x $(RUN)/uv || { $(PYTHON) -m venv $(VENV) && $(RUN)/python -m pip -q install --require-hashes -r requirements.uv.lock; }
 	@VIRTUAL_ENV=$(CURDIR)/$(VENV) $(RUN)/uv pip install -q --require-hashes -r requirements.lock
 	@# The mirror compiles Kubernetes; Debian's own Go is too old for it, so a machine without one gets it from here.
