@@ -18,6 +18,7 @@ pytest_plugins = [
     # Modules that others import come first: pytest only rewrites assertions in modules that it imports itself.
     "certificate.pytest_plugin",
     "certificate.progress",
+    "steps.drills",
     "steps.machines",
     "steps.cluster.nodes",
     "steps.cluster.pods",
@@ -33,7 +34,6 @@ pytest_plugins = [
     "steps.site.restore",
     "steps.machine_backups",
     "steps.cpu_contention",
-    "steps.drills",
     "steps.site.vip",
     "steps.cluster.certificates",
     "steps.drift",

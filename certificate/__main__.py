@@ -1,5 +1,6 @@
 """`python -m certificate`: verify a certificate, evaluate it again, and compare runs."""
 
+import textwrap
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated
@@ -17,6 +18,7 @@ from common.duration import parse_duration_s
 
 CHANGED, UNREADABLE, UNKNOWN_KEY = 1, 2, 3  # exit codes
 CLOCK_SKEW_S = 300
+WIDTH = 80
 LETTERS = {"proven": "+", "refuted": "-", "inconclusive": "?", "not tested": "n"}
 
 app = typer.Typer(help=__doc__, no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
@@ -62,6 +64,7 @@ def verify(
     }.items():
         # The signer may have put line breaks or terminal commands there.
         typer.echo(f"{name:<13}{''.join(letter if letter.isprintable() else '?' for letter in value)}")
+    _warn_about_rules(record)
     if not verification.known:
         typer.echo(
             "The key is unknown, so anybody may have signed this. Ask the owner of the environment for the ID of their "
@@ -72,6 +75,11 @@ def verify(
     if mismatches := _mismatches(record, env, age_max_s):
         typer.echo("\n".join(mismatches), err=True)
         raise typer.Exit(CHANGED)
+
+
+def _warn_about_rules(record: Record) -> None:
+    if record.rules.warning:
+        typer.echo(textwrap.fill(f"Warning: {record.rules.warning}", WIDTH), err=True)
 
 
 def _mismatches(record: Record, environment: str, age_max_s: float | None) -> list[str]:
@@ -99,6 +107,7 @@ def judge(folder: Folder) -> None:
     typer.echo(f"{evaluated_record.outcome}: {evaluated_record.summary}")
     for reason in evaluated_record.reasons:
         typer.echo(f"  {reason}")
+    _warn_about_rules(record)
     for recorded, evaluated in zip(record.promises, evaluated_record.promises, strict=True):
         if recorded != evaluated:
             typer.echo(

@@ -1,11 +1,11 @@
 """What visitors noticed of a failure, as a drill's `verdict.json` keeps it."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
 # For each way to the site, two probes: of its address 20 times a second, and of a complete page once a second.
-ADDRESS_AND_PAGES: Mapping[str, Sequence[str]] = {"public": ("public", "page/public"), "inside": ("vip", "page/vip")}
+ADDRESS_AND_PAGES: Mapping[str, tuple[str, str]] = {"public": ("public", "page/public"), "inside": ("vip", "page/vip")}
 KINDS = ("down", "partial", "slow")
 # Faults whose names end like this happen in an instant, so no duration is shown for them.
 MOMENTARY = ("killed", "deleted", "evicted", "restart", "reboot")
@@ -21,6 +21,8 @@ class VisitorLoss:
     """What visitors lost on one way to the site, and how much was allowed; None without a time limit.
 
     `slow_s`: the longest delay of pages that did load. `until_repaired`: the site was down until the fault was undone.
+    `failed_share`: of the requests in `partial_s`. `forgiven`: the requests that failed in an interruption that is too
+    short to count; if nothing else failed, `partial_s` is its length.
     """
 
     down_s: float
@@ -29,6 +31,8 @@ class VisitorLoss:
     partial_allowed_s: float | None
     slow_s: float
     until_repaired: bool
+    failed_share: float = 0.0
+    forgiven: int = 0
 
     @property
     def lost(self) -> tuple[float, float, float]:
@@ -40,11 +44,18 @@ class VisitorLoss:
         """The worst that visitors noticed: `down`, `partial`, `slow` or `nothing`."""
         return next((kind for kind, lost_s in zip(KINDS, self.lost, strict=True) if lost_s), "nothing")
 
+    @property
+    def only_forgiven(self) -> bool:
+        """Whether all failures were in one interruption that is too short to count."""
+        return bool(self.forgiven) and not self.down_s and not self.failed_share
+
     def __str__(self) -> str:
         """In a few words."""
         match self.kind:
             case "down":
                 return f"site down {format_seconds(self.down_s)}"
+            case "partial" if self.only_forgiven:
+                return _count(self.forgiven, "request", "failed")
             case "partial":
                 return f"some errors {format_seconds(self.partial_s)}"
             case "slow":
@@ -67,6 +78,7 @@ class Impact:
     """What failed for `held_s` seconds, and what visitors noticed at the public host and at the virtual address.
 
     `together`: several machines failed at the same time. `public` or `inside` is None if it was not measured.
+    `failed_writes`: posts and uploads of editors that were not acknowledged.
     """
 
     component: str
@@ -76,6 +88,7 @@ class Impact:
     held_s: float
     public: VisitorLoss | None
     inside: VisitorLoss | None
+    failed_writes: int = 0
 
     @classmethod
     def read(cls, verdict: Mapping[str, Any]) -> "Impact | None":
@@ -83,7 +96,7 @@ class Impact:
         if (data := verdict.get("visitors")) is None:
             return None
         ways = {way: data[way] and VisitorLoss(**data[way]) for way in ADDRESS_AND_PAGES}
-        plain = {field.name: data[field.name] for field in fields(cls)}
+        plain = {field.name: data[field.name] for field in fields(cls) if field.name in data}
         return cls(**plain | ways | {"machines": tuple(plain["machines"]), "faults": tuple(plain["faults"])})
 
     @property
@@ -106,7 +119,11 @@ class Impact:
 
     @property
     def sentence(self) -> str:
-        """The result in one sentence."""
+        """What visitors noticed, in one sentence; a second one says what editors lost."""
+        editors = f" {_count(self.failed_writes, 'write', 'of editors failed')}." if self.failed_writes else ""
+        return self._describe_visitors() + editors
+
+    def _describe_visitors(self) -> str:
         loss = self.worst
         if loss is None:
             return "What visitors noticed was not measured."
@@ -117,10 +134,18 @@ class Impact:
         if loss.down_s:
             takeover = "; nothing took over" if loss.until_repaired else ""
             return f"{who} were without the site for {_format_loss(loss.down_s, loss.down_allowed_s)}{takeover}."
+        slow = f"waited up to {loss.slow_s:.1f} s for a page"
+        if loss.only_forgiven:
+            return f"{who} were served{f' and {slow}' if loss.slow_s else ''}, but {loss}, too briefly to count."
         if loss.partial_s:
+            share = f"{100 * loss.failed_share:.0f} % of" if loss.failed_share else "some"
             lost = _format_loss(loss.partial_s, loss.partial_allowed_s)
-            return f"{who} were served, but some requests failed for {lost}."
-        return f"{who} were served, and waited up to {loss.slow_s:.1f} s for a page."
+            return f"{who} were served, but {share} requests failed for {lost}."
+        return f"{who} were served, and {slow}."
+
+
+def _count(number: int, noun: str, rest: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)} {rest}"
 
 
 def _format_loss(lost_s: float, allowed_s: float | None) -> str:

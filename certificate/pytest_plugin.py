@@ -1,6 +1,7 @@
 """A pytest plugin: adds the outcome “not tested”, and writes and signs a certificate at the end of a run."""
 
 import hashlib
+import json
 import shlex
 import sys
 import textwrap
@@ -21,9 +22,11 @@ from certificate.history import figures
 from certificate.history.archive import Archive
 from certificate.output import attestation
 from certificate.output.evidence import OUT, Evidence, make_private
+from certificate.output.page import VERDICT
 from certificate.output.redaction import Redactor
 from certificate.promises import Scenario, get_tags, list_scenarios, read
 from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord, Software, with_verdicts
+from certificate.tolerances import TOLERANCES
 from certificate.verdict import Outcome, classify_error, select_deciding_finding
 from common.verdict import Finding, Gap, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, list_files
@@ -183,6 +186,8 @@ class Certificate:
         self._add_to_history(self._tested.target, self._record)
         if self._record.outcome is Outcome.INCONCLUSIVE and exitstatus in COMPLETE:
             session.exitstatus = EXIT_INCONCLUSIVE
+        elif self._record.outcome is Outcome.NOT_CERTIFIED and exitstatus == pytest.ExitCode.OK:
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def _finish_unfinished(self) -> None:
         """Selected scenarios without a result are inconclusive."""
@@ -214,6 +219,7 @@ class Certificate:
                 interrupted=interrupted,
                 figures={**figures.collect_scenario_figures(scenarios, evidence.folder), **front_page},
                 machines=_machines(target),
+                tolerances=TOLERANCES,
             ).with_computed_verdicts()
         )
         evidence.finish(record, tested.environment_file)
@@ -266,7 +272,7 @@ class Certificate:
         records = []
         for number, template in enumerate(list_scenarios(self._features), start=1):
             run = self._scenario_runs.get(Scenario.of(template), ScenarioRun())
-            finding, tags = select_deciding_finding(run.findings), get_tags(template)
+            finding, tags = select_deciding_finding([*run.findings, *_read_drill_findings(run)]), get_tags(template)
             files: list[str] = []
             if evidence:
                 files += [evidence.write_log(number, template.name, "\n".join(run.logs))] if run.logs else []
@@ -324,13 +330,27 @@ class Certificate:
         if self._record is None or self._tested is None:
             return
         terminal.section("certificate")
-        terminal.write_line(f"{self._record.outcome.capitalize()}: {self._record.summary}", bold=True)
+        terminal.write_line(_wrap(f"{self._record.outcome.capitalize()}: {self._record.summary}", "", "  "), bold=True)
         for line in (*self._record.reasons, *self._record.changes, *map(str, self._record.slower)):
             terminal.write_line(f"  {line}")
         folder = self.evidence_folder(self._tested.target)
         terminal.write_line(f"The page:   {folder}/certificate.html")
         key = self._config.option.signing_key
         terminal.write_line(f"Verify it:  python -m certificate verify {folder}{f' --key {key}' if key else ''}")
+
+
+def _read_drill_findings(run: ScenarioRun) -> list[Finding]:
+    """The stored results of a scenario's drills: whatever its steps have read of them, it cannot end better."""
+    findings = []
+    for file in (folder / VERDICT for folder in run.folders):
+        try:
+            drill = json.loads(file.read_text())
+            findings.append(Finding(Verdict(drill["verdict"]), drill["reason"]))
+        except FileNotFoundError:
+            continue  # the evidence is not that of a drill, or the drill did not start
+        except (OSError, ValueError, KeyError) as error:
+            findings.append(Finding(Verdict.INCONCLUSIVE, f"{file} cannot be read: {type(error).__name__}: {error}"))
+    return findings
 
 
 def _write_promise(terminal: pytest.TerminalReporter, row: PromiseRecord, scenarios: Sequence[ScenarioRecord]) -> None:

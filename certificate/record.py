@@ -9,7 +9,15 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_valida
 
 from certificate.names import name_figure
 from certificate.promises import Promise
-from certificate.verdict import EvaluatedPromise, Outcome, decide_outcome, evaluate, summarize_promises
+from certificate.verdict import (
+    CURRENT_RULES,
+    EvaluatedPromise,
+    Outcome,
+    Rules,
+    decide_outcome,
+    evaluate,
+    summarize_promises,
+)
 from common.verdict import Finding, Gap, Verdict
 
 FILE = "certificate.json"
@@ -90,7 +98,8 @@ class PromiseRecord(CertificateModel):
     """A promise and its verdict.
 
     `limit` is why the design of the target cannot keep it; `outage_s` is the longest outage of `service` in this run's
-    drills. `tested` is when the last run that tested it began: this one, or an earlier one.
+    drills. `tested` is when the last run that tested it began: this one, or an earlier one. `by_design`: it is
+    refuted by `limit` alone.
     """
 
     promise: Promise
@@ -100,29 +109,36 @@ class PromiseRecord(CertificateModel):
     outage_s: float | None = None
     service: str = ""
     tested: datetime | None = None
+    by_design: bool = False
 
     @model_validator(mode="before")
     @classmethod
     def _of_an_earlier_version(cls, row: Any) -> Any:
-        """In earlier versions, `limit` was part of the promise."""
-        if isinstance(row, dict) and isinstance(row.get("promise"), dict) and "limit" in row["promise"]:
+        """In earlier versions, `limit` was part of the promise, and it was the reason of one that failed by design."""
+        if not isinstance(row, dict):
+            return row
+        if isinstance(row.get("promise"), dict) and "limit" in row["promise"]:
             promise = {key: value for key, value in row["promise"].items() if key != "limit"}
-            return {**row, "promise": promise, "limit": row["promise"]["limit"]}
-        return row
+            row = {**row, "promise": promise, "limit": row["promise"]["limit"]}
+        by_design = row.get("verdict") == Verdict.REFUTED and row.get("reason") == (row.get("limit") or None)
+        return {"by_design": by_design, **row}
 
     @property
     def evaluated(self) -> EvaluatedPromise:
         """The promise with its verdict, for the rules in `certificate.verdict`."""
-        return EvaluatedPromise(self.promise, Finding(self.verdict, self.reason), self.limit)
+        return EvaluatedPromise(self.promise, Finding(self.verdict, self.reason, by_design=self.by_design), self.limit)
 
 
-def with_verdicts(promises: Iterable[PromiseRecord], scenarios: Sequence[ScenarioRecord]) -> tuple[PromiseRecord, ...]:
+def with_verdicts(
+    promises: Iterable[PromiseRecord], scenarios: Sequence[ScenarioRecord], rules: Rules = CURRENT_RULES
+) -> tuple[PromiseRecord, ...]:
     """The promises with the verdicts that follow from the scenarios."""
     rows = []
     for row in promises:
         related = [scenario for scenario in scenarios if row.promise.id in scenario.promises]
-        finding = evaluate(row.promise, related, row.limit).finding
-        rows.append(row.model_copy(update={"verdict": finding.verdict, "reason": finding.reason}))
+        finding = evaluate(row.promise, related, row.limit, rules).finding
+        changes = {"verdict": finding.verdict, "reason": finding.reason, "by_design": finding.by_design}
+        rows.append(row.model_copy(update=changes))
     return tuple(rows)
 
 
@@ -149,7 +165,7 @@ class Record(CertificateModel):
     `figures` are measurements, such as response times, by name. `compared_with` is the number of earlier runs with the
     same environment file, and `figures_compared` the number of figures with enough earlier values. `slower` lists
     those that became worse. `changes` are verdicts that differ from the last run that tested the same promise or
-    scenario.
+    scenario. `rules` judge the run, and `tolerances` say what its drills forgave.
     """
 
     environment: str
@@ -171,6 +187,8 @@ class Record(CertificateModel):
     slower: tuple[SlowerFigure, ...] = ()
     machines: tuple[MachineRecord, ...] = ()
     changes: tuple[str, ...] = ()
+    rules: Rules = CURRENT_RULES
+    tolerances: tuple[str, ...] = ()
 
     @property
     def summary(self) -> str:
@@ -181,13 +199,15 @@ class Record(CertificateModel):
     def read(cls, folder: Path) -> "Record":
         """Read the certificate in `folder`; raises CertificateUnreadable."""
         try:
-            return cls.model_validate_json((folder / FILE).read_bytes())
+            record = cls.model_validate_json((folder / FILE).read_bytes())
         except OSError as error:
             raise CertificateUnreadable(f"{folder} has no certificate: {error.strerror or error}") from error
         except ValidationError as error:
             first = error.errors(include_url=False)[0]
             where = ".".join(map(str, first["loc"])) or "the file"
-            raise CertificateUnreadable(f"{folder / FILE}: {where}: {first['msg']}") from error
+            advice = "; a later version wrote it: upgrade haproof" if where == "rules" else ""
+            raise CertificateUnreadable(f"{folder / FILE}: {where}: {first['msg']}{advice}") from error
+        return record if "rules" in record.model_fields_set else record.model_copy(update={"rules": Rules.STEPS_DECIDE})
 
     def of(self, promise: str) -> tuple[ScenarioRecord, ...]:
         """The scenarios that test a promise, in the order of the features."""
@@ -195,7 +215,7 @@ class Record(CertificateModel):
 
     def with_computed_verdicts(self) -> "Record":
         """The same run, with the verdict of each promise and the run's outcome computed from its scenarios."""
-        promises = with_verdicts(self.promises, self.scenarios)
+        promises = with_verdicts(self.promises, self.scenarios, self.rules)
         reasons = [self.interrupted] if self.interrupted else []
         for row in promises:
             if row.evaluated.by_design:

@@ -2,14 +2,34 @@
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import Protocol
 
 from certificate.promises import Promise
 from common.verdict import Finding, Gap, NotTested, Verdict
 from provisioning.action import read_response_body
 
-DRILL, POWER_CUT = "drill", "power_cut"  # tags of scenarios
+DRILL, POWER_CUT, CORE = "drill", "power_cut", "core"  # tags of scenarios
+
+
+class Rules(IntEnum):
+    """The rules by which a run is judged. A stored certificate keeps those of its time."""
+
+    STEPS_DECIDE = 1  # a scenario read parts of its drill's result, and one power cut was enough for a promise
+    DRILLS_DECIDE = 2  # a scenario repeats its drill's result, and every core drill is needed
+
+    @property
+    def warning(self) -> str:
+        """What a reader of a certificate must know about these rules; empty for the current ones."""
+        if self is Rules.STEPS_DECIDE:
+            return (
+                "This certificate follows earlier rules, which could certify a target although a drill had failed or a "
+                "core drill was missing. Certify the target again."
+            )
+        return ""
+
+
+CURRENT_RULES = Rules.DRILLS_DECIDE
 
 
 class Outcome(StrEnum):
@@ -59,7 +79,7 @@ class EvaluatedPromise:
     @property
     def by_design(self) -> bool:
         """Whether the promise fails because of the design alone: every scenario behaved as expected."""
-        return bool(self.limit) and self.finding == Finding(Verdict.REFUTED, self.limit)
+        return self.finding.by_design
 
 
 NOT_SELECTED = Finding(Verdict.NOT_TESTED, "not selected in this run", Gap.LEFT_OUT)
@@ -91,26 +111,30 @@ def select_deciding_finding(findings: Iterable[Finding]) -> Finding:
     return min(findings, key=lambda finding: order.index(finding.verdict), default=NOT_SELECTED)
 
 
-def evaluate(promise: Promise, results: Sequence[Result], limit: str = "") -> EvaluatedPromise:
+def evaluate(
+    promise: Promise, results: Sequence[Result], limit: str = "", rules: Rules = CURRENT_RULES
+) -> EvaluatedPromise:
     """The verdict of a promise by its scenarios, and by the `limit` of the target's design, if it has one.
 
-    All scenarios without a drill must have passed, except those that do not apply and those that only an emulated part
-    prevents. Of the drills that cut the power, one is enough.
+    All core drills and all scenarios without a drill must have passed, except those that do not apply and those that
+    only an emulated part prevents. Any other drill counts if it ran.
     """
     for verdict in (Verdict.REFUTED, Verdict.INCONCLUSIVE):
         if names := [result.name for result in results if result.finding.verdict is verdict]:
             return EvaluatedPromise(promise, Finding(verdict, "; ".join(names)), limit)
-    if missing := _describe_missing(promise, results):
+    if missing := _describe_missing(promise, results, rules):
         return EvaluatedPromise(promise, Finding(Verdict.NOT_TESTED, missing), limit)
-    return EvaluatedPromise(promise, Finding(Verdict.REFUTED, limit) if limit else Finding(Verdict.PROVEN), limit)
+    finding = Finding(Verdict.REFUTED, limit, by_design=True) if limit else Finding(Verdict.PROVEN)
+    return EvaluatedPromise(promise, finding, limit)
 
 
-def _describe_missing(promise: Promise, results: Sequence[Result]) -> str:
+def _describe_missing(promise: Promise, results: Sequence[Result], rules: Rules) -> str:
     """What a promise lacks to count as tested; empty when it lacks nothing."""
     if not promise.built:
         return promise.reason
     drills = [result for result in results if DRILL in result.tags]
-    checks = [result for result in results if DRILL not in result.tags]
+    core = [drill for drill in drills if CORE in drill.tags and rules >= Rules.DRILLS_DECIDE]
+    checks = [*(result for result in results if DRILL not in result.tags), *core]
     needed = [
         check.name
         for check in checks
@@ -125,22 +149,21 @@ def _describe_missing(promise: Promise, results: Sequence[Result]) -> str:
 
 
 def summarize_promises(promises: Sequence[EvaluatedPromise]) -> str:
-    """How many promises were tested, and which of them failed or were left out, in one sentence."""
-    built = [promise for promise in promises if promise.promise.built or promise.finding.verdict is Verdict.REFUTED]
-    tested = [promise for promise in built if promise.finding.verdict in (Verdict.PROVEN, Verdict.REFUTED)]
+    """How many of all promises were tested, and which of them failed or were left out, in one sentence."""
+    tested = [promise for promise in promises if promise.finding.verdict in (Verdict.PROVEN, Verdict.REFUTED)]
     failed = [promise for promise in tested if promise.finding.verdict is Verdict.REFUTED]
     groups = (
         ("failed", [promise for promise in failed if not promise.by_design]),
         ("failed by design", [promise for promise in failed if promise.by_design]),
-        ("inconclusive", [promise for promise in built if promise.finding.verdict is Verdict.INCONCLUSIVE]),
-        ("not tested", [promise for promise in built if promise.finding.verdict is Verdict.NOT_TESTED]),
+        ("inconclusive", [promise for promise in promises if promise.finding.verdict is Verdict.INCONCLUSIVE]),
+        ("not tested", [promise for promise in promises if promise.finding.verdict is Verdict.NOT_TESTED]),
     )
     parts = [
         f"{len(members)} {word}: {', '.join(promise.promise.id for promise in members)}"
         for word, members in groups
         if members
     ]
-    return ", ".join([f"{len(tested)} of {len(built)} promises tested", *parts])
+    return ", ".join([f"{len(tested)} of {len(promises)} promises tested", *parts])
 
 
 def decide_outcome(promises: Sequence[EvaluatedPromise], *, interrupted: bool = False) -> Outcome:

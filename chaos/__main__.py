@@ -28,8 +28,9 @@ from chaos.faults.healer import heal_now, start_healer
 from chaos.faults.journal import HealFailed
 from chaos.faults.kinds import KINDS, NoSuchFault, get_kind
 from chaos.faults.selection import CANDIDATES, NoSuchTarget, select_machines, suggest_names
+from chaos.planning import DrillNotStarted, describe_plan
 from chaos.record.history import History, HistoryError
-from chaos.runner import DrillNotStarted, DrillRun, build_command, describe_plan, plan_rounds
+from chaos.runner import DrillRun, build_command, plan_drill
 from chaos.schedule import create_drill, create_schedule, list_data_machines, reduce_schedule
 from chaos.state import UNREACHABLE_ERRORS, TargetState
 from chaos.status import ANSWER_S, CHECKS_MIN_S, get_process_age_s, run_checks, show
@@ -98,7 +99,8 @@ def run(
     if dry_run:
         with _report_errors():
             session = _open_target(env, chaos)
-            rounds = plan_rounds(session, DRILLS[name], TargetState(session).roles(), chosen_seed)
+            target = TargetState(session)
+            _, rounds = plan_drill(session, DRILLS[name], target.roles(), target.timers(), chosen_seed)
         lines = [*describe_plan(session.environment, rounds), f"Nothing was changed. To run it: {repeat_command}"]
         sys.stdout.writelines(f"{line}\n" for line in lines)
         return

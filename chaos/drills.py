@@ -4,9 +4,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from chaos.evaluation.drill import PAGE_RESPONSE_MAX_S
+from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from chaos.faults.selection import RoleSnapshot
 from chaos.timers import (
+    EDITOR_TIMEOUT_S,
     NO_OUTAGE,
     Budget,
     Timers,
@@ -30,7 +31,8 @@ from environments.model import Machine
 from environments.roles import Role
 
 # Ids of probed services; `certificate.names` has their readable names.
-WRITES = ("write/row", "write/post", "write/upload")
+EDITORS = ("write/post", "write/upload")
+WRITES = ("write/row", *EDITORS)
 # A small file that needs no database, and complete pages, which do: at the virtual address and at the public host.
 ADDRESSES, PAGES = ("vip", "public"), ("page/vip", "page/public")
 VISITORS = (*ADDRESSES, *PAGES)
@@ -43,6 +45,8 @@ DATA = ("sql", "write/row")
 SQL_NODE_JOIN_S, DATABASE_RECOVERY_S = 30.0, 60.0
 # How long a tunnel client takes to start and to connect to Cloudflare.
 TUNNEL_CONNECT_S = 10.0
+# How long Kubernetes takes to start new replicas from an image that is there, and MetalLB to announce them.
+REPLICA_START_S = 60.0
 # Writes of the last two seconds may be in no data node's log yet (NDB's manual, TimeBetweenGlobalCheckpoints).
 CHECKPOINT_S = 2.0
 
@@ -96,20 +100,21 @@ class BudgetContext:
         budget = longest(takeover if announcing else NO_OUTAGE, dropped)
         if not budget.parts:
             return NO_OUTAGE
-        return replace(budget, full_outage=takeover, second_outage=takeover if announcing else None)
+        budget = replace(budget, full_outage=takeover, second_outage=takeover if announcing else None)
+        return self.limit_share(budget, takeover.total_s if announcing else 0.0) if serving else budget
+
+    def limit_share(self, budget: Budget, exempt_s: float) -> Budget:
+        """A budget in which only the requests to the targeted machines' replicas may fail, and all for `exempt_s`."""
+        lost = sum(self.roles.replicas.get(machine.name, 0) for machine in self.targets)
+        return replace(budget, failing_share=lost / max(1, sum(self.roles.replicas.values())), share_exempt_s=exempt_s)
 
     def page_budget(self, budget: Budget) -> Budget:
-        """How long complete pages may fail, if what they depend on may fail for `budget`.
-
-        They are probed only once a second, so several failures in a row look like a full outage. A machine that boots
-        takes processor time from the web servers.
-        """
-        parts = {**budget.parts, "a page that was pending": PAGE_RESPONSE_MAX_S} if budget.parts else {}
-        return Budget(parts, second_outage=Budget({"boot": self.timers.boot_s}))
+        """How long complete pages may fail, if what they depend on may fail for `budget`."""
+        return budget.with_pending(PAGE_RESPONSE_MAX_S)
 
 
-# Computes how long each service may fail, by the service's id. Services that it leaves out have no time limit: they are
-# probed only to find the causes of outages.
+# Computes how long each service may fail, by the service's id. Editors get the limit of pages unless it names them.
+# Other services that it leaves out have no time limit: they explain outages, and must work again at the end.
 BudgetFunction = Callable[[BudgetContext], Mapping[str, Budget]]
 
 
@@ -122,7 +127,8 @@ class Drill:
     `description` is also the step that runs the drill in a scenario. `loss_window_s`: if a fault `may_lose_data`,
     writes that were acknowledged up to so many seconds before it may be lost.
     `core`: one of the few drills that together test every promise about failures, and show what the loss of each
-    machine in the design document costs visitors. A certification runs these.
+    machine in the design document costs visitors. A certification needs all of these.
+    `own_step`: the drill's scenario runs it by a step that also looks at the target, instead of by `description`.
     """
 
     name: str
@@ -132,11 +138,24 @@ class Drill:
     rounds: int = 1
     loss_window_s: float = 0.0
     core: bool = False
+    own_step: bool = False
 
     @property
     def hold_s(self) -> float:
         """Seconds from the first fault until the last one is undone."""
         return max(step.after_s + step.hold_s for step in self.steps)
+
+    def compute_budgets(self, context: BudgetContext) -> Mapping[str, Budget]:
+        """`budgets`, and those of editors: they need what pages need.
+
+        An editor sends one request at a time. One that hangs at a lost machine may outlast the fault, and shows nothing
+        about a takeover or a share; but each that is sent after the budget must succeed.
+        """
+        budgets = self.budgets(context)
+        if "page/vip" not in budgets:
+            return budgets
+        writing = replace(budgets["page/vip"].with_pending(EDITOR_TIMEOUT_S), takeover=False, failing_share=None)
+        return {**dict.fromkeys(EDITORS, writing), **budgets}
 
 
 # Functions named `_…_budgets` are budget functions, for DRILLS. Those named `_allow_…` return a budget function.
@@ -221,6 +240,11 @@ def _data_disk_full_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     return _allow_data_node_failover(partial(data_node_disk_full, hold_s=context.hold_s))(context)
 
 
+def _worker_disk_full_budgets(context: BudgetContext) -> Mapping[str, Budget]:
+    budget = disk_full_eviction(context.timers)
+    return _apply_to_site(context, context.limit_share(budget, budget.full_outage.total_s if budget.full_outage else 0))
+
+
 def _file_server_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     """Hard mounts wait for the server. Its grace period delays locks, and so every client."""
     budget = machine_restart(context.timers, context.hold_s, grace_period=context.timers.nfs_grace_s)
@@ -232,7 +256,9 @@ def _allow_tunnel_failover(without_substitute: Callable[[BudgetContext], Budget]
     """Only the public host needs the tunnel. `without_substitute` is the budget if there is one tunnel machine."""
 
     def budgets(context: BudgetContext) -> Mapping[str, Budget]:
-        budget = tunnel_client_lost() if context.has_substitute(Role.TUNNEL) else without_substitute(context)
+        budget = (
+            tunnel_client_lost(context.timers) if context.has_substitute(Role.TUNNEL) else without_substitute(context)
+        )
         return {
             "public": budget,
             "page/public": context.page_budget(budget),
@@ -365,6 +391,16 @@ DRILLS: Mapping[str, Drill] = {
             _allow_no_outage(*VISITORS),
         ),
         Drill(
+            "all-replicas-deleted",
+            "all replicas are deleted at once",
+            (FaultStep("replica force-deleted", "worker with a replica", 5, count=-1),),
+            lambda context: {
+                **_apply_to_site(context, Budget({"replicas start": REPLICA_START_S})),
+                **_allow_no_outage(*DATA)(context),
+            },
+            own_step=True,
+        ),
+        Drill(
             "rolling-restart",
             "the replicas are restarted one after another",
             (FaultStep("rolling restart", "API endpoint", 40),),
@@ -377,6 +413,14 @@ DRILLS: Mapping[str, Drill] = {
             (FaultStep("ndbmtd killed", "data node", 10),),
             _allow_data_node_failover(data_node_killed),
             rounds=2,
+        ),
+        Drill(
+            "data-node-stopped",
+            "each data node in turn is stopped",
+            (FaultStep("ndbmtd stopped", "data node", 10),),
+            _allow_data_node_failover(data_node_killed),
+            rounds=2,
+            own_step=True,
         ),
         Drill(
             "data-node-power",
@@ -449,7 +493,7 @@ DRILLS: Mapping[str, Drill] = {
             "worker-disk-full",
             "a worker's disk is full",
             (FaultStep("/var full", "worker with a replica that does not announce", 40),),
-            lambda context: _apply_to_site(context, disk_full_eviction(context.timers)),
+            _worker_disk_full_budgets,
         ),
         Drill(
             "data-node-disk-full",

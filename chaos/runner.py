@@ -2,32 +2,42 @@
 
 import shlex
 import subprocess
-import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
-from itertools import chain
 from pathlib import Path
 
-import psutil
 from kubernetes.client.exceptions import ApiException
 
-from certificate.impact import MOMENTARY
-from certificate.names import name_service
-from chaos.drills import DRILLS, PUBLIC, VISITORS, BudgetContext, Drill, FaultStep
+from chaos.drills import BudgetContext, Drill
 from chaos.evaluation.outages import explain_unsteady
-from chaos.faults.journal import HealFailed, Journal, PendingHeal
-from chaos.faults.kinds import FaultKind, FaultTarget, get_kind
-from chaos.faults.selection import RoleSnapshot, TargetUnavailable, select_machines, suggest_names
-from chaos.progress import DowntimeTracker, follow_record
+from chaos.evaluation.recovery import list_unrecovered
+from chaos.faults.journal import HealFailed, Journal
+from chaos.faults.selection import RoleSnapshot
+from chaos.limits import (
+    apply_promised_limit,
+    build_time_limit,
+    compute_time_limits,
+    outlast_takeovers,
+    read_promised_limits,
+)
+from chaos.monitor import DrillStopped, SafetyMonitor, WallClock, get_suspended_s, read_cpu_state
+from chaos.planning import (
+    EXPIRES_AFTER_S,
+    DrillNotStarted,
+    PlannedFault,
+    count_machines_down,
+    describe_plan,
+    list_excluded_drills,
+    list_targets,
+    plan_rounds,
+    select_targets,
+)
+from chaos.progress import follow_record
 from chaos.record.history import (
-    CPU_TIME,
-    CPU_TIME_TAKEN,
     FILE,
-    NO_RESPONSE,
     Aborted,
     DrillHeader,
     Event,
@@ -38,37 +48,52 @@ from chaos.record.history import (
     Phase,
     ProbeResult,
     StateChange,
-    TimeLimit,
     WriteResult,
 )
 from chaos.record.ledger import DrillData, delete_leftovers
 from chaos.record.recorder import RecorderProcess, start_recorder
 from chaos.record.services import CONFIG_MAP, plan_probes, plan_writes
 from chaos.record.tail import Tail
-from chaos.state import DOWN_PREFIX, UNREACHABLE_ERRORS, TargetState
-from chaos.timers import NO_OUTAGE, Budget, Timers, full_recovery
-from common import background
+from chaos.state import UNREACHABLE_ERRORS, TargetState
+from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, Budget, Timers, full_recovery
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
-from common.verdict import NotTested
-from environments.model import Environment, Machine
+from environments.model import Machine
 from provisioning.actions.machines import in_parallel
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.session import Session
 
+# With the names that were released in this module, and are defined in others.
+__all__ = [
+    "EXPIRES_AFTER_S",
+    "DrillNotStarted",
+    "DrillRun",
+    "DrillStopped",
+    "Observer",
+    "PlannedFault",
+    "TargetFailed",
+    "apply_promised_limit",
+    "build_command",
+    "build_time_limit",
+    "count_machines_down",
+    "describe_plan",
+    "get_suspended_s",
+    "list_excluded_drills",
+    "plan_drill",
+    "plan_rounds",
+    "read_cpu_state",
+    "record_fault",
+    "select_targets",
+]
+
 STEADY_S, STEADY_TIMEOUT_S = 6.0, 180.0  # long enough for three results of the slowest probe
 STEADY_CHECK_INTERVAL_S = 0.5
 WRITTEN_WITHIN_S = 0.2  # a result is in its file by then, on a busy machine too
-AFTERWARDS_S = 3.0  # how long a healthy target is still probed
-HEALTHY_TIMEOUT_S = 60.0
-CHECK_INTERVAL_S, ROLES_CHECK_INTERVAL_S = 2.0, 5.0  # more frequent checks would load the target themselves
-VISITORS_CHECK_INTERVAL_S = 0.5
-FAILED_CHECKS_MAX = 3  # so many in a row without a response of the hypervisor stop a drill; a busy one may miss one
-CLOCK_STEP_S = 1.0
-CPU_TAKEN_MIN_PERCENT = 20.0  # with less CPU time taken from this computer, responses are hardly later than usual
-FIRST_RESULTS_TIMEOUT_S, THREAD_EXIT_TIMEOUT_S = 120.0, 30.0
-# Seconds after the planned end of a fault injected over SSH: if it is still there, a timer on the machine undoes it.
-EXPIRES_AFTER_S = 60.0
+AFTERWARDS_S = 3.0  # how long a healthy target is probed at least
+AFTERWARDS_MAX_S = 1.5 * EDITOR_TIMEOUT_S  # a write that hangs may time out first; then the next one must succeed
+HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 60.0, 2.0
+FIRST_RESULTS_TIMEOUT_S = 120.0
+Observer = Callable[[Sequence[Machine]], None]
 
 
 def build_command(*words: str, env: str, chaos: str, seed: int) -> str:
@@ -76,147 +101,28 @@ def build_command(*words: str, env: str, chaos: str, seed: int) -> str:
     return shlex.join(["python", "-m", "chaos", *words, "--env", env, "--chaos", chaos, "--seed", str(seed)])
 
 
-class DrillNotStarted(Exception):
-    """A drill cannot start; the message says why, and what to change."""
-
-
-class DrillStopped(Exception):
-    """A drill must stop; the message says why."""
-
-
 class TargetFailed(Exception):
     """A drill stops early because the target failed; the message is the drill's result."""
 
 
-@dataclass(frozen=True)
-class PlannedFault:
-    """A step of a drill, and the machines that it targets."""
-
-    step: FaultStep
-    kind: FaultKind
-    targets: tuple[FaultTarget, ...]
-
-    @property
-    def affected_machines(self) -> tuple[Machine, ...]:
-        """All machines that are changed: the targets, and those that they are cut off from."""
-        affected = [machine for target in self.targets for machine in self.kind.affected_machines(target)]
-        return tuple(dict.fromkeys((*self.machines, *affected)))
-
-    @property
-    def machines(self) -> tuple[Machine, ...]:
-        """The targeted machines."""
-        return tuple(target.machine for target in self.targets)
-
-    @property
-    def pending_heals(self) -> list[PendingHeal]:
-        """What must be undone afterwards."""
-        return [
-            PendingHeal(self.kind.name, machine.vmid)
-            for target in self.targets
-            for machine in self.kind.affected_machines(target)
-        ]
-
-
-def select_targets(drill: Drill, roles: RoleSnapshot, seed: int, round_number: int = 0) -> tuple[PlannedFault, ...]:
-    """Select the machines for each step of a drill; raises TargetUnavailable, NoSuchTarget and NoSuchFault."""
-    faults = []
-    for step in drill.steps:
-        machines = select_machines(step.selector, roles, seed, step.count, round_number)
-        peers = (
-            tuple(m for m in select_machines(step.peers, roles, seed, -1) if m not in machines) if step.peers else ()
-        )
-        if step.peers and not peers:
-            raise TargetUnavailable(
-                f"{machines[0].name} is the only “{step.peers}”: there is no machine to cut it off from"
-            )
-        expires_s = step.hold_s + EXPIRES_AFTER_S
-        faults.append(
-            PlannedFault(
-                step, get_kind(step.fault), tuple(FaultTarget(machine, peers, expires_s) for machine in machines)
-            )
-        )
-    return tuple(faults)
-
-
-def count_machines_down(faults: Sequence[PlannedFault]) -> int:
-    """The largest number of machines that are down at the same time."""
-
-    def count_at(at_s: float) -> int:
-        return sum(len(f.targets) for f in faults if f.kind.takes_down and f.step.after_s <= at_s < _end_s(f))
-
-    return max((count_at(fault.step.after_s) for fault in faults), default=0)
-
-
-def _end_s(fault: PlannedFault) -> float:
-    return fault.step.after_s + fault.step.hold_s
-
-
-def plan_rounds(session: Session, drill: Drill, roles: RoleSnapshot, seed: int) -> Sequence[Sequence[PlannedFault]]:
-    """What each round of a drill does to which machines; raises NotTested if that is impossible or not permitted.
-
-    A drill with 0 rounds has one for each machine.
-    """
-    try:
-        rounds = [select_targets(drill, roles, seed, number) for number in range(drill.rounds or len(roles.machines))]
-    except TargetUnavailable as error:
-        raise NotTested(str(error)) from error
-    for fault in chain.from_iterable(rounds):
-        for machine in fault.affected_machines:
-            if reason := fault.kind.unsupported_reason(session, machine):
-                raise NotTested(f"{fault.kind.name} of {machine.name}: {reason}")
-    down, down_max = max(map(count_machines_down, rounds)), session.environment.chaos.machines_down_max
-    if down > down_max:
-        raise NotTested(
-            f"it takes down {down} machines at once, and chaos.machines_down_max is {down_max}; that excludes "
-            f"{', '.join(list_excluded_drills(down_max, roles))}. To permit them, raise it in the environment file"
-        )
-    return rounds
-
-
-def list_excluded_drills(down_max: int, roles: RoleSnapshot) -> list[str]:
-    """The drills that take down more than `down_max` machines at the same time."""
-    names = []
-    for drill in DRILLS.values():
-        with suppress(TargetUnavailable):
-            if count_machines_down(select_targets(drill, roles, 0)) > down_max:
-                names.append(drill.name)
-    return names
-
-
-def describe_plan(environment: Environment, rounds: Sequence[Sequence[PlannedFault]]) -> list[str]:
-    """Which machines a drill will hit and for how long, one line each."""
-    lines = [f"This drill breaks machines of {environment.name} on purpose:"]
-    for number, faults in enumerate(rounds):
-        for fault in faults:
-            name, step = fault.kind.name, fault.step
-            peers = dict.fromkeys(peer.name for target in fault.targets for peer in target.peers)
-            lines.append(
-                f"  {'then ' if number else ''}{name}: {', '.join(machine.name for machine in fault.machines)}"
-                + (f" from {', '.join(peers)}" if peers else "")
-                + ("" if name.endswith(MOMENTARY) else f", for {step.hold_s:g} s")
-                + (f", {step.after_s:g} s after the start" if step.after_s else "")
-            )
-    stop_s = environment.chaos.stop_after_s
-    lines.append(f"It stops early when visitors have been without the site for {stop_s:g} s (chaos.stop_after_s).")
-    return lines
-
-
-def get_suspended_s() -> float:
-    """Seconds that this computer has been suspended since its boot; the monotonic clock does not count them."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
-
-
-def read_cpu_state() -> dict[str, str]:
-    """Whether other virtual machines took CPU time from this computer since this thread's last call."""
-    taken_percent = getattr(psutil.cpu_times_percent(), "steal", 0.0)  # only Linux reports it
-    return {CPU_TIME: CPU_TIME_TAKEN if taken_percent >= CPU_TAKEN_MIN_PERCENT else "available"}
+def plan_drill(
+    session: Session, drill: Drill, roles: RoleSnapshot, timers: Timers, seed: int
+) -> tuple[Drill, Sequence[Sequence[PlannedFault]]]:
+    """The drill as it runs on this target, and the faults of each round; raises NotTested."""
+    rounds = plan_rounds(session, drill, roles, seed)
+    if not drill.rounds:  # every machine in turn, each for longer than any takeover
+        return drill, rounds
+    longer = outlast_takeovers(drill, BudgetContext(timers, roles, list_targets(rounds), drill.hold_s))
+    return (drill, rounds) if longer is drill else (longer, plan_rounds(session, longer, roles, seed))
 
 
 @dataclass
 class DrillRun:
     """One run of a drill against a target; `healer` is the process that undoes faults if this one dies.
 
-    `clock_s` is the wall clock. `interrupted` says afterwards that Ctrl-C was pressed: no other drill should start.
+    `clock_s` is the wall clock. `observe` is called with the machines of each fault as soon as it is injected, and must
+    return before the fault is due to end. `interrupted` says afterwards that Ctrl-C was pressed: no other drill should
+    start.
     """
 
     session: Session
@@ -227,17 +133,17 @@ class DrillRun:
     command: str
     say: Callable[[str], None]
     clock_s: Callable[[], float] = time.time
+    observe: Observer | None = None
     interrupted: bool = field(default=False, init=False)
-    _stop: threading.Event = field(default_factory=threading.Event, init=False)
-    _stop_error: Exception | None = field(default=None, init=False)
+    _monitor: SafetyMonitor = field(init=False)
     _first_fault_at_s: float = field(default=0.0, init=False)
     _unhealed: list[PlannedFault] = field(default_factory=list, init=False)
+    _healing: bool = field(default=False, init=False)
     _recovery: Budget = field(default=NO_OUTAGE, init=False)
 
     def __post_init__(self) -> None:
         self._began_s = time.monotonic()
-        self._clock_offset_s = self.clock_s() - time.monotonic()
-        self._suspended_at_start_s = get_suspended_s()
+        self._clock = WallClock(self.clock_s)
         self._journal = Journal(self.session.state.journal_file)
         self._target = TargetState(self.session)
         self._tails = [Tail(self.folder / name) for name in ("probes.jsonl", "writes.jsonl")]
@@ -261,10 +167,10 @@ class DrillRun:
         """The recording `processes` stop when `exit_stack` is closed."""
         roles, timers = self._prepare_target()
         self._recovery = full_recovery(timers)
-        rounds = plan_rounds(self.session, self.drill, roles, self.seed)
+        self.drill, rounds = plan_drill(self.session, self.drill, roles, timers, self.seed)
         for line in describe_plan(self.session.environment, rounds):
             self.say(line)
-        targets = tuple({machine: None for fault in chain.from_iterable(rounds) for machine in fault.machines})
+        targets = list_targets(rounds)
         drill_data = DrillData(self.session, f"{int(time.time()) % 10**8:08d}")
         # With 0 rounds, every machine is a target in turn: files are then probed on any worker, as none is untouched.
         probe_plan = plan_probes(self._target, roles, targets if self.drill.rounds else ())
@@ -274,7 +180,7 @@ class DrillRun:
         intervals_s = {probe.service: probe.interval_s for probe in probe_plan.probes} | {
             f"write/{writer.kind}": writer.interval_s for writer in write_plan.writers
         }
-        promised_s = self._read_promised_limits(intervals_s)
+        promised_s = read_promised_limits(self.session.environment, self.drill, intervals_s)
         event_writer = EventWriter.into(self.folder / FILE)
         event_writer.record(
             DrillHeader(
@@ -293,18 +199,25 @@ class DrillRun:
         else:
             for machine in targets:
                 self._record_time_limits(event_writer, replace(context, targets=(machine,)), promised_s, machine.name)
+        probes = Tail(self.folder / "probes.jsonl")
+        self._monitor = SafetyMonitor(
+            self._target, event_writer, processes, self.healer, probes, self._clock, self._get_faulty_since_s
+        )
         try:
             self._create_write_targets(drill_data)
             # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
             with exit_stack.pop_all() as running:
                 processes["writes"].send_plan(write_plan)
                 processes["probes"].send_plan(probe_plan)
-                running.enter_context(self._monitor_target(event_writer, processes))
+                running.enter_context(self._monitor.running())
                 running.callback(self._heal, event_writer)  # on exit, faults are undone before the recorders stop
                 self._await_first_results({probe.service for probe in probe_plan.probes}, len(write_plan.writers))
-                self._inject_and_heal(event_writer, rounds[0], self._await_steady(event_writer, intervals_s))
-                for faults in rounds[1:]:
+                steady_until_s: float | None = self._await_steady(event_writer, intervals_s)
+                for faults in rounds:
+                    self._start_phase(event_writer, "fault", steady_until_s)
                     self._inject_and_heal(event_writer, faults)
+                    self._await_recovery(event_writer, intervals_s)
+                    steady_until_s = None
                 self._start_phase(event_writer, "verification")
             for item in drill_data.read():
                 event_writer.record(item)
@@ -327,9 +240,11 @@ class DrillRun:
             """Run all in parallel. If the target is not healthy, that error is raised before any other."""
             with ThreadPoolExecutor() as pool:
                 roles, timers = pool.submit(self._target.roles), pool.submit(self._target.timers)
-                cleanup = pool.submit(delete_leftovers, self.session)
+                # A scenario with its own step has content on the site, which is marked like a leftover.
+                cleanup = None if self.drill.own_step else pool.submit(delete_leftovers, self.session)
                 self._target.check_healthy()
-            cleanup.result()
+            if cleanup:
+                cleanup.result()
             return roles.result(), timers.result()
 
         try:
@@ -358,36 +273,11 @@ class DrillRun:
         with suppress(HistoryError):
             event_writer.record(Aborted(reason=why, at_s=time.monotonic(), failed=failed), durable=True)
 
-    def _read_promised_limits(self, services: Collection[str]) -> Mapping[str, float]:
-        """The environment's time limits for this drill, in seconds by service; raises DrillNotStarted.
-
-        Unknown names are an error, as their limit would never be checked.
-        """
-        promises = self.session.environment.chaos.promises_s
-        for name in promises:
-            if name not in DRILLS:
-                raise DrillNotStarted(f"chaos.promises_s: no drill is called “{name}”; {suggest_names(name, DRILLS)}")
-        promised_s = promises.get(self.drill.name, {})
-        for service in promised_s:
-            if service not in services:
-                raise DrillNotStarted(
-                    f"chaos.promises_s: this drill probes no service “{service}”; {suggest_names(service, services)}"
-                )
-        return promised_s
-
     def _record_time_limits(
         self, event_writer: EventWriter, context: BudgetContext, promised_s: Mapping[str, float], machine: str = ""
     ) -> None:
         event_writer.record(StateChange(subject="timers", state=str(context.timers), at_s=time.monotonic()))
-        limits = {
-            service: build_time_limit(service, budget)
-            for service, budget in self.drill.budgets(context).items()
-            if self.session.environment.edge or service not in PUBLIC
-        }
-        for service, seconds in promised_s.items():
-            if service not in limits or seconds < limits[service].seconds:
-                limits[service] = apply_promised_limit(limits.get(service), service, seconds)
-        for limit in limits.values():
+        for limit in compute_time_limits(self.session.environment, self.drill, context, promised_s):
             event_writer.record(limit.model_copy(update={"machine": machine}))
 
     def _create_write_targets(self, drill_data: DrillData) -> None:
@@ -433,7 +323,7 @@ class DrillRun:
         """Wait for the first result of each probe and each writer; raises DeadlineExceeded."""
 
         def has_all_results() -> bool:
-            self._raise_if_stopped()
+            self._monitor.wait()
             results = self._read_results()
             probed = {event.service for event in results if isinstance(event, ProbeResult)}
             written = {event.item_type for event in results if isinstance(event, WriteResult)}
@@ -449,11 +339,11 @@ class DrillRun:
         The baseline is measured in exactly this time. Raises DeadlineExceeded with the service that failed.
         """
         first_s, last_reason = self._start_phase(event_writer, "steady"), ""
-        self._wait(STEADY_S + WRITTEN_WITHIN_S)
+        self._monitor.wait(STEADY_S + WRITTEN_WITHIN_S)
 
         def steady() -> tuple[float, float]:
             nonlocal last_reason
-            self._raise_if_stopped()
+            self._monitor.wait()
             ended_s = time.monotonic() - WRITTEN_WITHIN_S
             began_s = ended_s - STEADY_S if last_reason else first_s
             if why := explain_unsteady(self._read_results(), (began_s, ended_s), intervals_s):
@@ -476,44 +366,58 @@ class DrillRun:
             self._results += tail.read()
         return self._results
 
-    def _inject_and_heal(
-        self, event_writer: EventWriter, faults: Sequence[PlannedFault], steady_until_s: float | None = None
-    ) -> None:
-        """Inject each fault and undo it, both on time; then wait until the target is healthy.
-
-        The fault phase starts at `steady_until_s`, where the steady phase ended, or now.
-        """
-        self._start_phase(event_writer, "fault", steady_until_s)
+    def _inject_and_heal(self, event_writer: EventWriter, faults: Sequence[PlannedFault]) -> None:
+        """Inject each fault and undo it, both on time."""
         began_s = time.monotonic()
         self._first_fault_at_s = self._first_fault_at_s or began_s
         changes = [
             *((fault.step.after_s, False, at) for at, fault in enumerate(faults)),
-            *((_end_s(fault), True, at) for at, fault in enumerate(faults)),
+            *((fault.end_s, True, at) for at, fault in enumerate(faults)),
         ]
         for due_s, healing, at in sorted(changes):
-            self._wait(began_s + due_s - time.monotonic())
-            fault = faults[at]
-            names = ", ".join(machine.name for machine in fault.machines)
-            if healing:
-                record_fault(event_writer, fault, "heal")
-                self._journal.heal(self.session, fault.pending_heals)
-                record_fault(event_writer, fault, "healed")
-                self._unhealed.remove(fault)
-                continue
-            self._journal.add(fault.pending_heals)
-            record_fault(event_writer, fault, "inject")
-            self._unhealed.append(fault)
-            in_parallel(fault.targets, lambda target, kind=fault.kind: kind.inject(self.session, target))  # type: ignore[misc]
-            record_fault(event_writer, fault, "injected")
-            self.say(f"injected {fault.kind.name} of {names} for {fault.step.hold_s:g} s")
+            self._monitor.wait(began_s + due_s - time.monotonic())
+            (self._undo if healing else self._inject)(event_writer, faults[at])
+
+    def _inject(self, event_writer: EventWriter, fault: PlannedFault) -> None:
+        self._journal.add(fault.pending_heals)
+        record_fault(event_writer, fault, "inject")
+        self._unhealed.append(fault)
+        in_parallel(fault.targets, lambda target: fault.kind.inject(self.session, target))
+        record_fault(event_writer, fault, "injected")
+        names = ", ".join(machine.name for machine in fault.machines)
+        self.say(f"injected {fault.kind.name} of {names} for {fault.step.hold_s:g} s")
+        if self.observe:
+            self.observe(fault.machines)
+
+    def _undo(self, event_writer: EventWriter, fault: PlannedFault) -> None:
+        self._healing = True
+        record_fault(event_writer, fault, "heal")
+        self._journal.heal(self.session, fault.pending_heals)
+        record_fault(event_writer, fault, "healed")
+        self._unhealed.remove(fault)
+        self._healing = False
+
+    def _get_faulty_since_s(self) -> float | None:
+        """When the first fault was injected; None unless a fault is waiting to be undone."""
+        return self._first_fault_at_s if len(self._unhealed) > self._healing else None
+
+    def _await_recovery(self, event_writer: EventWriter, services: Collection[str]) -> None:
+        """Wait until the target is healthy, then until each service has served a request; raises TargetFailed."""
         self._start_phase(event_writer, "redundancy")
         self._await_healthy()
-        self._start_phase(event_writer, "afterwards")
-        self._wait(AFTERWARDS_S)
+        since_s = self._start_phase(event_writer, "afterwards")
+        self._monitor.wait(AFTERWARDS_S)
+
+        def recovered() -> bool:
+            self._monitor.wait()
+            return not list_unrecovered(self._read_results(), services, since_s)
+
+        with suppress(DeadlineExceeded):  # the record shows which service did not recover
+            poll("every service", recovered, timeout_s=AFTERWARDS_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)
 
     def _await_healthy(self) -> None:
         def healthy() -> bool:
-            self._raise_if_stopped()
+            self._monitor.wait()
             return self._target.check_healthy()
 
         try:
@@ -524,131 +428,14 @@ class DrillRun:
                 f"found {error.last_state}"
             ) from error
 
-    def _wait(self, seconds: float) -> None:
-        """Wait, or raise as soon as the drill must stop."""
-        self._stop.wait(max(0.0, seconds))
-        self._raise_if_stopped()
-
-    def _raise_if_stopped(self) -> None:
-        if self._stop_error:
-            raise self._stop_error
-
     def _start_phase(self, event_writer: EventWriter, name: str, at_s: float | None = None) -> float:
         """Start a phase, now or at a moment that has just passed; returns that moment."""
-        self._record_clock_step(event_writer)
-        values = {"name": name, "at_s": at_s or time.monotonic(), "clock_offset_s": self._clock_offset_s}
+        self._clock.record_step(event_writer)
+        values = {"name": name, "at_s": at_s or time.monotonic(), "clock_offset_s": self._clock.offset_s}
         phase = Phase.model_validate(values)
         event_writer.record(phase, durable=True)
         self.say(f"{phase.at_s - self._began_s:6.1f} s  {name}")
         return phase.at_s
-
-    def _record_clock_step(self, event_writer: EventWriter) -> None:
-        """Record a step of the wall clock: the drill uses the monotonic clock, but other machines' logs do not."""
-        now_s = time.monotonic()
-        offset_s = self.clock_s() - now_s
-        if abs(step_s := offset_s - self._clock_offset_s) > CLOCK_STEP_S:
-            event_writer.record(StateChange(subject="clock", state=f"stepped by {step_s:+.1f} s", at_s=now_s))
-            self._clock_offset_s = offset_s
-
-    @contextmanager
-    def _monitor_target(self, event_writer: EventWriter, processes: Mapping[str, RecorderProcess]) -> Iterator[None]:
-        """Record each change of the target's own state, and stop a drill that is no longer safe.
-
-        On exit, it tells the recording processes to stop, and only then waits for the last check.
-        """
-        stopped, last, failed_checks = threading.Event(), dict[str, str](), 0
-
-        def record_states(states: Mapping[str, str], at_s: float | None = None) -> None:
-            for name, state in states.items():
-                if last.get(name) != state:
-                    last[name] = state
-                    event_writer.record(StateChange(subject=name, state=state, at_s=at_s or time.monotonic()))
-
-        def check_target() -> None:
-            nonlocal failed_checks
-            record_states(self._target.states())
-            self._record_clock_step(event_writer)
-            for recorded, recorder_process in processes.items():
-                if (code := recorder_process.process.poll()) is not None and not stopped.is_set():
-                    self._request_stop(
-                        f"the recorder of {recorded} has exited (exit code {code}), so the record is incomplete"
-                    )
-            if (code := self.healer.poll()) is not None:
-                self._request_stop(
-                    f"the healer has exited (exit code {code}), so the faults would stay if this process died"
-                )
-            machines_state = last["machines"]
-            failed_checks = failed_checks + 1 if machines_state.startswith(NO_RESPONSE) else 0
-            if failed_checks == FAILED_CHECKS_MAX:
-                self._request_stop(f"the hypervisor no longer reports which machines are down: {machines_state}")
-            down = len(machines_state.split(",")) if machines_state.startswith(DOWN_PREFIX) else 0
-            if down > self.session.environment.chaos.machines_down_max:
-                self._request_stop(f"more machines are down than chaos.machines_down_max allows ({machines_state})")
-
-        def repeat(interval_s: float, check: Callable[[], None]) -> None:
-            try:
-                while not stopped.wait(interval_s):
-                    check()
-            except Exception as error:  # noqa: BLE001 - without this check the drill is not safe
-                self._request_stop(f"monitoring the target failed: {type(error).__name__}: {error}")
-
-        downtime, probes = DowntimeTracker(VISITORS), Tail(self.folder / "probes.jsonl")
-
-        def check_visitors() -> None:
-            if (suspended_s := get_suspended_s() - self._suspended_at_start_s) > CLOCK_STEP_S:
-                self._request_stop(f"this computer slept for {suspended_s:.0f} s, so faults lasted longer than planned")
-            downtime.read(probes.read())
-            if not self._unhealed:
-                return  # all faults are undone: stopping would not bring the site back any sooner
-            service, down_s = downtime.longest(self._first_fault_at_s)
-            if down_s > self.session.environment.chaos.stop_after_s:
-                # No failure by itself: the services' time limits say how long they may be down.
-                self._request_stop(
-                    f"visitors had been without the site ({name_service(service)}) for {down_s:.0f} s: "
-                    "chaos.stop_after_s allows no more"
-                )
-
-        checks = (
-            (VISITORS_CHECK_INTERVAL_S, check_visitors),
-            (CHECK_INTERVAL_S, check_target),
-            # Each reading is about the time since the one before it.
-            (CHECK_INTERVAL_S, lambda: record_states(read_cpu_state(), time.monotonic() - CHECK_INTERVAL_S)),
-            (ROLES_CHECK_INTERVAL_S, lambda: record_states(self._target.announcer_and_leader())),
-        )
-        repeated = [background.start(partial(repeat, *check)) for check in checks]
-        try:
-            yield
-        finally:
-            stopped.set()
-            for recorder_process in processes.values():
-                recorder_process.request_stop()
-            wait(repeated, THREAD_EXIT_TIMEOUT_S)
-
-    def _request_stop(self, why: str) -> None:
-        self._stop_error = self._stop_error or DrillStopped(why)
-        self._stop.set()
-
-
-def build_time_limit(service: str, budget: Budget) -> TimeLimit:
-    """A budget as an event of the history."""
-    return TimeLimit(
-        service=service,
-        seconds=budget.total_s,
-        formula=str(budget),
-        full_outage_s=budget.full_outage.total_s if budget.full_outage else None,
-        during_fault_s=budget.during_fault_s,
-        second_outage_s=budget.second_outage.total_s if budget.second_outage else 0.0,
-    )
-
-
-def apply_promised_limit(limit: TimeLimit | None, service: str, seconds: float) -> TimeLimit:
-    """The environment's time limit in place of a longer one: it applies to the whole outage."""
-    full_outage_s = seconds if limit is None or limit.full_outage_s is None else min(limit.full_outage_s, seconds)
-    during_fault_s = min(limit.during_fault_s, seconds) if limit else 0.0
-    formula = f"promised by the environment: {seconds:g} s"
-    return TimeLimit(
-        service=service, seconds=seconds, formula=formula, full_outage_s=full_outage_s, during_fault_s=during_fault_s
-    )
 
 
 def record_fault(event_writer: EventWriter, fault: PlannedFault, step: FaultEventStep, at_s: float = 0.0) -> None:

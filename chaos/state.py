@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property, partial
+from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import chain
 from typing import Any
 
-import requests
 from kubernetes.client.exceptions import ApiException
 from websocket import WebSocketException
 
@@ -23,6 +23,7 @@ from chaos.faults.selection import RoleSnapshot
 from chaos.record.history import NO_RESPONSE
 from chaos.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
 from common import background
+from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet
 from common.verdict import NotTested
 from environments.model import Machine
@@ -208,6 +209,7 @@ class TargetState:
             ndb_heartbeat_s=ndb_ms["HeartbeatIntervalDbDb"] / 1000,
             arbitration_s=ndb_ms["ArbitrationTimeout"] / 1000,
             nfs_grace_s=float(nfs_grace) if nfs_grace.isdigit() else Timers.nfs_grace_s,
+            tunnel_failover_s=environment.edge.failover_s if environment.edge else Timers.tunnel_failover_s,
         )
 
     def _arbitrator(self) -> str | None:
@@ -283,9 +285,16 @@ class TargetState:
     def _vms(self) -> Mapping[int, Vm]:
         return select_own_vms(self.session.environment, self.session.hypervisor.vms())
 
+    def list_machines_down(self) -> list[str]:
+        """The names of the machines that do not run; raises HypervisorError."""
+        return self._select_down(self._vms())
+
+    def _select_down(self, vms: Mapping[int, Vm]) -> list[str]:
+        machines = self.session.environment.machines
+        return [m.name for m in machines if m.vmid not in vms or vms[m.vmid].status != "running"]
+
     def _machines(self, vms: Mapping[int, Vm]) -> str:
-        environment = self.session.environment
-        missing = [m.name for m in environment.machines if m.vmid not in vms or vms[m.vmid].status != "running"]
+        missing = self._select_down(vms)
         return f"{DOWN_PREFIX}{', '.join(missing)}" if missing else HEALTHY_STATE
 
     def _nodes(self) -> str:
@@ -336,7 +345,7 @@ class TargetState:
         reply = WordPressClient(f"http://{self.session.environment.wordpress.vip}").request(
             "GET", "/", timeout_s=VISIT_TIMEOUT_S
         )
-        return _check_front_page(reply.status_code, reply.headers.get("Location", ""))
+        return _check_front_page(reply.status_code, reply.headers.get("Location", ""), reply.content)
 
     def _announcers(self, rounds: int = ROUNDS) -> list[str]:
         environment = self.session.environment
@@ -380,11 +389,13 @@ def _check_public_host(public: PublicHost, timeout_s: float) -> str:
         return "Access asks every visitor to log in"
     if reply.status == TUNNEL_LOST:
         return NO_TUNNEL
-    return _check_front_page(reply.status, reply.header("Location"))
+    return _check_front_page(reply.status, reply.header("Location"), reply.body)
 
 
-def _check_front_page(status: int, location: str) -> str:
-    """A redirect is healthy, unless it leads to the installer."""
+def _check_front_page(status: int, location: str, body: bytes) -> str:
+    """A whole page is healthy; so is a redirect, unless it leads to the installer."""
     if INSTALLER in location:
         return NO_TABLES
-    return HEALTHY_STATE if status < requests.codes.bad_request else f"HTTP {status}"
+    if location and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
+        return HEALTHY_STATE
+    return explain_incomplete_page(status, body) or HEALTHY_STATE

@@ -11,6 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from common.duration import parse_duration_s
 
 FAULT_DURATION = "duration of the fault"  # the name of this part in a budget
+EDITOR_TIMEOUT_S = 60.0  # browsers wait longer than probes, and a write that waits is not lost
 
 
 @dataclass(frozen=True)
@@ -44,6 +45,8 @@ class Timers:
     boot_s: float = 60.0
     # MetalLB's documentation: a takeover that takes longer is a bug
     takeover_s: float = 10.0
+    # Cloudflare publishes no such time: `edge.failover_s` of the environment
+    tunnel_failover_s: float = 14.0
 
     def __str__(self) -> str:
         return ", ".join(f"{name.removesuffix('_s')} {value:g}" for name, value in asdict(self).items())
@@ -56,16 +59,22 @@ class Budget:
     `full_outage` limits the time in which all requests fail; None: the whole budget applies to full outages, too.
     `second_outage` allows another outage after the fault is undone; None: the budget without the fault's duration
     applies then, and the total does not grow.
+    `pending_s` is added for requests that were sent within the parts, and hang. `takeover`: another machine must serve
+    while the fault lasts. `failing_share` limits the share of requests that fail, apart from `share_exempt_s` seconds.
     """
 
     parts: Mapping[str, float]
     full_outage: "Budget | None" = None
     second_outage: "Budget | None" = None
+    pending_s: float = 0.0
+    takeover: bool = False
+    failing_share: float | None = None
+    share_exempt_s: float = 0.0
 
     @property
     def total_s(self) -> float:
-        """The sum of all parts."""
-        return sum(self.parts.values())
+        """The sum of all parts, and of the time for pending requests."""
+        return sum(self.parts.values()) + self.pending_s
 
     @property
     def during_fault_s(self) -> float:
@@ -74,13 +83,33 @@ class Budget:
 
     def __str__(self) -> str:
         formula = " + ".join(f"{name} {seconds:g} s" for name, seconds in self.parts.items()) or "no outage is allowed"
-        full_outage = f"; full outage: {self.full_outage}" if self.full_outage else ""
-        return f"{formula}{full_outage}{f'; after the repair: {self.second_outage}' if self.second_outage else ''}"
+        details = (
+            f" + a pending request {self.pending_s:g} s" if self.pending_s else "",
+            "" if self.failing_share is None else f"; up to {100 * self.failing_share:.0f} % of requests",
+            f"; full outage: {self.full_outage}" if self.full_outage else "",
+            f"; after the repair: {self.second_outage}" if self.second_outage else "",
+        )
+        return formula + "".join(details)
+
+    def with_pending(self, pending_s: float) -> "Budget":
+        """The budget of slow requests that need the same parts, and may hang for `pending_s`.
+
+        They are rare, so several failures in a row look like a full outage: that has no limit of its own.
+        """
+        if not self.parts:
+            return self
+        second_outage = self.second_outage and self.second_outage.with_pending(pending_s)
+        return replace(self, pending_s=pending_s, full_outage=None, second_outage=second_outage)
 
 
 def _budget(**parts: float) -> Budget:
     """A budget with these parts, in seconds. Reports show their names, with spaces for underscores."""
     return Budget({name.replace("_", " "): seconds for name, seconds in parts.items()})
+
+
+def _takeover(**parts: float) -> Budget:
+    """A budget in which another machine takes over."""
+    return replace(_budget(**parts), takeover=True)
 
 
 def parse_flag_s(command: Sequence[str], flag: str, default_s: float) -> float:
@@ -114,7 +143,7 @@ def address_takeover(timers: Timers, speakers: int) -> Budget:
 
     In the worst case it is probed last. The gratuitous ARP that follows takes no time.
     """
-    return _budget(
+    return _takeover(
         probing_all_peers=max(1, speakers - 1) * timers.probe_s,
         probe_timeout=timers.probe_timeout_s,
         suspicion=suspicion_s(timers, speakers),
@@ -124,7 +153,7 @@ def address_takeover(timers: Timers, speakers: int) -> Budget:
 
 def endpoints_dropped(timers: Timers) -> Budget:
     """A node is down: its Pods are removed from their Services as soon as it is NotReady."""
-    return _budget(
+    return _takeover(
         node_grace_period=timers.node_grace_s,
         controller_interval=timers.node_monitor_s,
         rules_updated=2.0,
@@ -136,7 +165,7 @@ def etcd_election(timers: Timers) -> Budget:
 
     etcd's tuning guide: an election starts after one to two election timeouts without a heartbeat.
     """
-    return _budget(leader_missed=2 * timers.etcd_election_s, API_servers_reconnect=5.0)
+    return _takeover(leader_missed=2 * timers.etcd_election_s, API_servers_reconnect=5.0)
 
 
 def virtual_address_moved(timers: Timers) -> Budget:
@@ -145,12 +174,12 @@ def virtual_address_moved(timers: Timers) -> Budget:
     RFC 5798, section 6.1: with a priority of 150, the backup waits 0.4 intervals more. Linux repeats the first
     packet of a new connection after one and three seconds.
     """
-    return _budget(missed_advertisements=4 * timers.advertisement_s, connecting_again=3.0)
+    return _takeover(missed_advertisements=4 * timers.advertisement_s, connecting_again=3.0)
 
 
 def api_node_lost(timers: Timers) -> Budget:
     """The control-plane node at which the API is reached is down: its address moves, and etcd may need a new leader."""
-    return Budget({**virtual_address_moved(timers).parts, **etcd_election(timers).parts})
+    return Budget({**virtual_address_moved(timers).parts, **etcd_election(timers).parts}, takeover=True)
 
 
 def sql_node_lost(timers: Timers) -> Budget:
@@ -159,12 +188,12 @@ def sql_node_lost(timers: Timers) -> Budget:
     Rows stay locked until the data nodes miss four heartbeats of the lost node (NDB's manual, HeartbeatIntervalDbApi).
     """
     locked = _budget(four_missed_heartbeats=4 * timers.ndb_api_heartbeat_s, current_interval=timers.ndb_api_heartbeat_s)
-    return Budget({**virtual_address_moved(timers).parts, **locked.parts})
+    return Budget({**virtual_address_moved(timers).parts, **locked.parts}, takeover=True)
 
 
-def tunnel_client_lost() -> Budget:
+def tunnel_client_lost(timers: Timers | None = None) -> Budget:
     """A tunnel machine is down, and others serve. Until Cloudflare notices that, it still sends requests there."""
-    return _budget(lost_connections_noticed=14.0)
+    return _takeover(lost_connections_noticed=(timers or Timers()).tunnel_failover_s)
 
 
 def disk_full_eviction(timers: Timers) -> Budget:
@@ -173,7 +202,7 @@ def disk_full_eviction(timers: Timers) -> Budget:
     Kubernetes, node-pressure eviction: kubelet checks every 10 s, by measurements that may be as old, and evicts one
     Pod at a time. Some requests go to a replica that is gone until every node has updated its rules.
     """
-    budget = _budget(
+    budget = _takeover(
         age_of_the_measurement=timers.eviction_check_s,
         next_check=timers.eviction_check_s,
         another_Pod_evicted_first=timers.eviction_check_s,
@@ -187,7 +216,7 @@ def data_node_unreachable(timers: Timers) -> Budget:
 
     NDB's manual, HeartbeatIntervalDbDb: a node is declared dead after the fourth missed heartbeat.
     """
-    return _budget(
+    return _takeover(
         four_missed_heartbeats=4 * timers.ndb_heartbeat_s,
         current_interval=timers.ndb_heartbeat_s,
         arbitration=timers.arbitration_s,
@@ -200,7 +229,7 @@ def data_node_killed(timers: Timers) -> Budget:
     When it joins again, a few statements fail with a temporary error (1204, distribution changed); NDB's manual says to
     retry them. A full outage must be shorter than the restart: otherwise the other data node did not take over.
     """
-    budget = _budget(takeover=2.0, restart_delay=timers.restart_s, rejoining=10.0)
+    budget = _takeover(takeover=2.0, restart_delay=timers.restart_s, rejoining=10.0)
     return replace(budget, full_outage=_budget(takeover=2.0, distribution_changed=5.0))
 
 

@@ -47,8 +47,12 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True)
 class Finding:
-    """A verdict with its reason, which a proven one does not need; `gap` classifies what was not tested."""
+    """A verdict with its reason, which a proven one does not need; `gap` classifies what was not tested.
+
+    `by_design`: a promise is refuted by the target's design alone, and every scenario behaved as expected.
+    """
 
     verdict: Verdict
     reason: str = ""
     gap: Gap | None = None
+    by_design: bool = False

@@ -10,7 +10,7 @@ Feature: Single points of failure
 
   Rule: The site does not need the Kubernetes API
 
-    @P1 @power_cut
+    @P1 @power_cut @core
     Scenario: Without a majority of masters the Kubernetes API takes no writes, and the site is up
       When the master that is not the API's endpoint loses its power
       Then the Kubernetes API is back as soon as a majority of the masters is there
@@ -24,7 +24,7 @@ Feature: Single points of failure
 
   Rule: The site needs its SQL node, and no data depend on it
 
-    @P5
+    @P5 @core
     Scenario: Without an SQL node the site is down, and nothing is lost
       When the SQL node loses its power while it is in use
       Then visitors are served again as soon as the database is there
@@ -37,7 +37,7 @@ Feature: Single points of failure
 
   Rule: Every replica needs the file server
 
-    @P7 @power_cut
+    @P7 @power_cut @core
     Scenario: Losing the file server makes uploads wait and fails none
       When the file server loses its power for half a minute
       Then uploads wait for the file server, and none of them fails
@@ -45,7 +45,7 @@ Feature: Single points of failure
 
   Rule: The public needs the connector, and the inside does not
 
-    @P9 @power_cut
+    @P9 @power_cut @core
     Scenario: Without a connector the public host is down, and the inside is not
       When the connector of the tunnel loses its power
       Then the public host is there again as soon as a connector is

@@ -19,7 +19,7 @@ Feature: Coming back
 
   Rule: A power cut loses nothing that was configured
 
-    @power_cut
+    @power_cut @core
     Scenario: All machines lose their power at once
       When everything loses its power at once
       Then visitors are served again within the time that the target's timers allow

@@ -47,7 +47,7 @@ Feature: Files on NFS
       When one worker writes a file and has it synced
       Then nothing of that file is left in the server's memory only
 
-    @drill @power_cut @P7
+    @drill @power_cut @P7 @core
     Scenario: The file server loses its power while a worker writes
       Given visitors and editors at work
       When the file server loses its power for half a minute

@@ -22,7 +22,7 @@ from chaos.evaluation.report import format_result, write_report
 from chaos.faults.healer import heal_now, start_healer
 from chaos.faults.journal import HealFailed
 from chaos.record.history import History
-from chaos.runner import DrillRun, build_command
+from chaos.runner import DrillRun, Observer, build_command
 from common.provider_interface import ProviderError
 from common.verdict import Finding, NotApplicable, NotTested, Verdict
 from environments.load import EnvironmentInvalid
@@ -54,10 +54,21 @@ class DrillRunner:
     say: Callable[[str], None]
     done: dict[str, DrillResult] = field(default_factory=dict)
 
-    def run(self, drill: Drill) -> DrillResult:
+    def run_for(self, request: pytest.FixtureRequest, drill: Drill, observe: Observer | None = None) -> DrillResult:
+        """Run a drill for a scenario, which cannot end better than the drill; its folder is the scenario's evidence.
+
+        Raises AssertionError if the drill failed, Inconclusive unless it passed, and the errors of `run`.
+        """
+        request.node.user_properties.append((EVIDENCE, str(self.folder_of(drill))))
+        result = self.run(drill, observe)
+        check_finding(result.finding)
+        return result
+
+    def run(self, drill: Drill, observe: Observer | None = None) -> DrillResult:
         """Run the drill and evaluate its record; raises NotTested and the errors of `chaos.runner.DrillRun`.
 
-        After a Ctrl-C the fault is healed and the record is evaluated; then KeyboardInterrupt ends the session.
+        `observe` is called during each fault. After a Ctrl-C the fault is healed and the record is evaluated; then
+        KeyboardInterrupt ends the session.
         """
         if drill.name in self.done:
             self.say(f"{drill.name}: already ran in this session; using its result")
@@ -65,7 +76,7 @@ class DrillRunner:
         environment, folder = self.target.environment, self.folder_of(drill)
         repeat_command = build_command("run", drill.name, env=self.env, chaos=environment.name, seed=self.seed)
         with start_healer(self.target.state, self.env) as healer:
-            running = DrillRun(self.target, healer, drill, self.seed, folder, repeat_command, self.say)
+            running = DrillRun(self.target, healer, drill, self.seed, folder, repeat_command, self.say, observe=observe)
             running.run()
         result = write_report(folder)
         for line in format_result(History.read(folder), result).splitlines():
@@ -185,13 +196,13 @@ def _define_step(drill: Drill) -> None:
 
     @when(drill.description, target_fixture="result", stacklevel=2)
     def run(drills: DrillRunner, request: pytest.FixtureRequest) -> DrillResult:
-        """Run the drill; its folder is the scenario's evidence."""
-        request.node.user_properties.append((EVIDENCE, str(drills.folder_of(drill))))
-        return drills.run(drill)
+        """Later steps may demand more than the drill, but never less."""
+        return drills.run_for(request, drill)
 
 
 for _drill in DRILLS.values():
-    _define_step(_drill)
+    if not _drill.own_step:
+        _define_step(_drill)
 
 
 def check_finding(finding: Finding, drill_findings: Sequence[Finding] = ()) -> None:

@@ -200,17 +200,18 @@ def render_certificate(record: Record, folder: Path) -> str:
 
 
 def summarize_tested_promises(promises: Sequence[PromiseRecord]) -> str:
-    """How many promises were tested and hold, without their ids. The target must have what they are about."""
-    built = [row for row in promises if row.promise.built or row.verdict is Verdict.REFUTED]
-    tested = [row for row in built if row.verdict in (Verdict.PROVEN, Verdict.REFUTED)]
+    """How many of all promises were tested, how many hold, and the ids of those that were not tested."""
+    tested = [row for row in promises if row.verdict in (Verdict.PROVEN, Verdict.REFUTED)]
     proven = sum(row.verdict is Verdict.PROVEN for row in tested)
     by_design = sum(row.evaluated.by_design for row in tested)
     broken = len(tested) - proven - by_design
     parts = [f"{proven} hold{'s' if proven == 1 else ''}"]
     parts += [f"{by_design} cannot hold with this design"] if by_design else []
     parts += [f"{broken} {'is' if broken == 1 else 'are'} broken"] if broken else []
-    count = f"All {len(built)}" if len(tested) == len(built) else f"{len(tested)} of {len(built)}"
-    return f"{count} promises were tested: {', '.join(parts)}."
+    if len(tested) == len(promises):
+        return f"All {len(promises)} promises were tested: {', '.join(parts)}."
+    others = ", ".join(row.promise.id for row in promises if row not in tested)
+    return f"{len(tested)} of {len(promises)} promises were tested: {', '.join(parts)}. Not tested: {others}."
 
 
 def _list_problems(record: Record, failures: Sequence[DrillView]) -> Sequence[PromiseProblem]:
@@ -235,6 +236,10 @@ def _describe_untested(record: Record, boxes: Sequence[MachineBox]) -> Iterator[
         yield f"{len(promises)} promises, {', '.join(promise.id for promise in promises)}"
     else:
         yield from (f"{promise.text} ({promise.id})" for promise in promises)
+    if unbuilt := [
+        row.promise for row in record.promises if not row.promise.built and row.verdict is Verdict.NOT_TESTED
+    ]:
+        yield f"{' and '.join(promise.id for promise in unbuilt)}, which the target is not built for"
     tested = any(box.failure for box in boxes)
     if tested and (names := [box.machine.name for box in boxes if not box.failure]):
         yield f"the failure of {', '.join(names)}"

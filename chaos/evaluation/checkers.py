@@ -1,4 +1,4 @@
-"""Checks of a whole drill. Those of single services are in `chaos.evaluation.drill`.
+"""Checks of a whole drill. Those of single services are in `chaos.evaluation.rules`.
 
 A check reads the record and yields findings, but none if all is well. If it cannot decide, it yields an inconclusive
 one with the reason. To add a check, write a function and list it in CHECKERS.

@@ -195,13 +195,13 @@ def _count_errors(probes: Iterable[ProbeResult]) -> tuple[tuple[str, int], ...]:
 
 
 def group_by_service(events: Iterable[Event], services: Container[str]) -> dict[str, list[ProbeResult]]:
-    """The probes of each of these `services`; writes count as probes of a service `write/…`."""
+    """The probes of each of these `services`, in the order of sending; writes count as those of `write/…`."""
     probes_by_service: dict[str, list[ProbeResult]] = {}
     for event in events:
         probe = event.as_probe if isinstance(event, WriteResult) else event
         if isinstance(probe, ProbeResult) and probe.service in services:  # the record may have others
             probes_by_service.setdefault(probe.service, []).append(probe)
-    return probes_by_service
+    return {service: sorted(own, key=lambda probe: probe.intended_s) for service, own in probes_by_service.items()}
 
 
 def explain_unsteady(events: Iterable[Event], steady: tuple[float, float], intervals_s: Mapping[str, float]) -> str:

@@ -18,6 +18,7 @@ from chaos.evaluation.outages import Outage
 from chaos.evaluation.timeline import MACHINES_MAX, render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds
 from chaos.record.history import History
+from common.verdict import Verdict
 
 VERDICT, PICTURE, PAGE = "verdict.json", "timeline.svg", "report.html"
 COLUMNS = 78  # pytest indents these lines by two
@@ -91,6 +92,7 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
                         "failed": outage.failed,
                         "owed_to": causes,
                         "errors": dict(outage.errors),
+                        "forgiven": outage is service.forgiven,
                     }
                     for outage, causes in zip(service.outages, service.causes, strict=True)
                 ],
@@ -133,7 +135,8 @@ def print_result(history: History, result: DrillResult, console: Console, *, ver
     console.print(_build_table(result))
     if len({fault.targets for fault in result.faults}) >= MACHINES_MAX:
         console.print(_build_round_table(history, result))
-    for line in [*_describe_lost_writes(result), *(_describe_outages(history, result) if verbose else ())]:
+    details = _describe_outages(history, result) if verbose else ()
+    for line in [*_describe_lost_writes(result), *_describe_forgiven(result), *details]:
         console.print(line, highlight=False)
     verdict = page.RESULTS.get(result.finding.verdict, str(result.finding.verdict))
     reason = f": {result.finding.reason}" if result.finding.reason else ""
@@ -145,14 +148,14 @@ def print_result(history: History, result: DrillResult, console: Console, *, ver
 
 
 def _build_table(result: DrillResult) -> Table:
-    """Services with a time limit. The others only explain outages; they are on the page."""
+    """Services with a time limit, and those that did not recover. The others are on the page."""
     table = Table(box=SIMPLE_HEAD, pad_edge=False)
     table.add_column("service", no_wrap=True)
     table.add_column("unavailable", justify="right", no_wrap=True)
     table.add_column("some failed", justify="right", no_wrap=True)
     table.add_column("result", no_wrap=True)
     for service in _sort_services(result):
-        if service.allowed:
+        if service.allowed or (service.finding.verdict is Verdict.REFUTED and not result.drill_findings):
             table.add_row(
                 name_service(service.name),
                 _format_loss(service.down_s, service.down_allowed_s),
@@ -197,6 +200,13 @@ def _describe_lost_writes(result: DrillResult) -> Iterator[str]:
             if names:
                 kind = WRITE_NAMES.get(summary.item_type, summary.item_type)
                 yield f"{len(names)} of {summary.acknowledged} acknowledged {kind} {what}: {names[0]}"
+
+
+def _describe_forgiven(result: DrillResult) -> Iterator[str]:
+    """Failures that the table leaves out."""
+    for service in _sort_services(result):
+        if service.allowed and service.forgiven:
+            yield f"{name_service(service.name)}: {service.forgiven.failed} failed, too briefly to count"
 
 
 def _describe_outages(history: History, result: DrillResult) -> Iterator[str]:

@@ -6,7 +6,9 @@ from dataclasses import replace
 
 from certificate.impact import ADDRESS_AND_PAGES, Impact, VisitorLoss
 from certificate.names import name_component
-from chaos.evaluation.drill import RESPONSE_MAX_S, DrillResult, ServiceResult
+from certificate.tolerances import RESPONSE_MAX_S
+from chaos.drills import EDITORS
+from chaos.evaluation.drill import DrillResult, ServiceResult
 from chaos.evaluation.injected import InjectedFault, group_rounds
 from chaos.evaluation.outages import CONSECUTIVE_FAILURES
 from chaos.record.history import History, StateChange
@@ -40,6 +42,7 @@ def measure_impact(history: History, result: DrillResult) -> Impact:
         held_s=max(
             (fault.heal_began_s - fault.inject_began_s for fault in result.faults if fault.heal_began_s), default=0.0
         ),
+        failed_writes=sum(outage.failed for name in EDITORS if name in services for outage in services[name].outages),
         **losses,
     )
 
@@ -71,20 +74,31 @@ def _measure_loss(services: Sequence[ServiceResult], faults: Sequence[InjectedFa
     if not services:
         return None
     service = _select_deciding_service(services[0], services[-1])
+    # Pages may go on failing in part when the address is well again.
+    longer = max(services, key=lambda one: one.down_s + one.partial_s - (one is not service) * 2 * PAGE_INTERVAL_S)
+    partial_s = longer.down_s + longer.partial_s - service.down_s if longer is not service else service.partial_s
+    forgiven = [one.forgiven for one in services if one.forgiven and one.forgiven in one.outages]
+    failing = [outage for outage in longer.outages if outage.failed and outage not in forgiven]
+    failing = [outage for outage in failing if not outage.total] or failing
+    failed_share = sum(o.failed for o in failing) / max(1, sum(o.requests for o in failing)) if partial_s else 0.0
+    if forgiven and not (service.down_s or partial_s):
+        partial_s = forgiven[0].error_s * forgiven[0].failed
     began_s = min((fault.inject_began_s for fault in faults), default=math.inf)
     heals_s = [fault.heal_began_s for fault in faults if fault.heal_began_s is not None]
     delays_s = [o.length_s(math.inf) for o in services[-1].outages if not o.failed and o.began_s >= began_s]
     return VisitorLoss(
         down_s=service.down_s,
         down_allowed_s=service.down_allowed_s,
-        partial_s=service.partial_s,
-        partial_allowed_s=service.allowed_s,
+        partial_s=partial_s,
+        partial_allowed_s=longer.allowed_s,
         slow_s=max((delay_s for delay_s in delays_s if delay_s >= RESPONSE_MAX_S), default=0.0),
         until_repaired=any(
             outage.total and outage.began_s < heal_s and (outage.ended_s is None or outage.ended_s > heal_s)
             for outage in (service.outages if service.down_s else ())
             for heal_s in heals_s
         ),
+        failed_share=failed_share,
+        forgiven=sum(outage.failed for outage in forgiven),
     )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 
 from kubernetes import client
 
@@ -237,9 +238,11 @@ def _replicas(session: Session, machine: Machine) -> list[client.V1Pod]:
     return [pod for pod in site_pods(session.cluster) if pod.spec.node_name == machine.name]
 
 
-def _delete_replicas(session: Session, machine: Machine) -> None:
+def _delete_replicas(session: Session, machine: Machine, grace_s: int | None = None) -> None:
     for pod in _replicas(session, machine):
-        session.cluster.core.delete_namespaced_pod(pod.metadata.name, NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S)
+        session.cluster.core.delete_namespaced_pod(
+            pod.metadata.name, NAMESPACE, grace_period_seconds=grace_s, _request_timeout=REQUEST_TIMEOUT_S
+        )
 
 
 def _evict_replicas(session: Session, machine: Machine) -> None:
@@ -317,6 +320,7 @@ KINDS: Mapping[str, FaultKind] = {
         *_list_process_faults(),
         HostFault("hypervisor lost", takes_down=True),
         PodFault("replica deleted", _delete_replicas),
+        PodFault("replica force-deleted", partial(_delete_replicas, grace_s=0)),
         PodFault("replica evicted", _evict_replicas),
         PodFault("rolling restart", _restart_replicas),
         *_list_resource_faults(),

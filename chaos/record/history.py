@@ -155,6 +155,25 @@ class TimeLimit(Event):
     during_fault_s: Annotated[float, Field(ge=0, validation_alias=AliasChoices("during_fault_s", "held_s"))] = 0.0
     # Limit of a second outage, after the fault is undone.
     second_outage_s: Annotated[float, Field(ge=0, validation_alias=AliasChoices("second_outage_s", "back_s"))] = 0.0
+    # The part of `seconds` that only requests may use which were sent before it began, and hang.
+    pending_s: Annotated[float, Field(ge=0)] = 0.0
+    # Whether another machine must serve while the fault lasts.
+    takeover: bool = False
+    # The share of requests that may fail, apart from those of `share_exempt_s` seconds; None without such a limit.
+    failing_share: Annotated[float | None, Field(ge=0, le=1)] = None
+    share_exempt_s: Annotated[float, Field(ge=0)] = 0.0
+    # The environment's limit for all outages of a round together.
+    promised_s: Annotated[float | None, Field(ge=0)] = None
+
+    @property
+    def down_max_s(self) -> float:
+        """How long all requests may fail."""
+        return self.seconds if self.full_outage_s is None else self.full_outage_s
+
+    @property
+    def takeover_s(self) -> float:
+        """How long after a fault a new request must have a chance to succeed."""
+        return min(self.down_max_s, self.seconds - self.pending_s)
 
 
 class Aborted(Event):

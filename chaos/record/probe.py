@@ -29,6 +29,7 @@ from chaos.record.history import EventWriter, ProbeResult
 from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
 from common.cpu_priority import prioritize_thread
+from common.page import explain_incomplete_page
 
 CHUNK = 4096  # bytes to read at once
 IDLE_MAX_S = 1.0  # a server may close a connection that is idle for longer
@@ -79,11 +80,34 @@ def source_ports(since_epoch_s: float) -> Iterator[int]:
     return cycle([*SOURCE_PORTS[first:], *SOURCE_PORTS[:first]])
 
 
-class PageProbe(NetworkProbe):
+class VisitorProbe(NetworkProbe):
+    """A request of a visitor. Any status but 200 is a failure.
+
+    With `whole_page`, so is any response but a complete page with most of `passages` (`common.page`).
+    """
+
+    model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")  # a page may have any encoding
+    path: str = "/"
+    whole_page: bool = False
+    passages: tuple[bytes, ...] = ()
+
+    @abstractmethod
+    def fetch(self) -> tuple[int, bytes]:
+        """The status and the body of the response; raises OSError and others without one."""
+
+    def check(self) -> None:
+        """Reads the whole response."""
+        status, body = self.fetch()
+        if status != http.client.OK:
+            raise OSError(f"HTTP {status}")
+        if self.whole_page and (why := explain_incomplete_page(status, body, self.passages)):
+            raise OSError(why)
+
+
+class PageProbe(VisitorProbe):
     """Request a page over HTTP. Each probe opens a new connection, as a new visitor does."""
 
     kind: Literal["page"] = "page"
-    path: str = "/"
     # One sequence for all probes of a process. A cycle's next() is atomic.
     _ports: ClassVar[Iterator[int]] = source_ports(time.time())
 
@@ -114,8 +138,8 @@ class PageProbe(NetworkProbe):
                     raise
         raise OSError(f"{PORTS_TRIED} ports in a row are in use on this machine")
 
-    def check(self) -> None:
-        """Any status but 200 is a failure. Reads the whole response."""
+    def fetch(self) -> tuple[int, bytes]:
+        """With HTTP/1.0, the body comes as it is, and ends with the connection."""
         # http.client takes three times the processor time, which the target may need.
         request = f"GET {self.path} HTTP/1.0\r\nHost: {self.host}\r\nUser-Agent: haproof\r\n\r\n"
         try:
@@ -131,8 +155,9 @@ class PageProbe(NetworkProbe):
             except (BlockingIOError, TimeoutError) as error:
                 raise TimeoutError("connected, but no response") from error
         status = response[:CHUNK].split(maxsplit=2)[1:2]
-        if status != [b"200"]:
+        if not status or not status[0].isdigit():
             raise OSError(f"HTTP {status[0].decode(errors='replace')}" if status else "closed without a response")
+        return int(status[0]), response.partition(b"\r\n\r\n")[2]
 
 
 class KeepAliveProbe(NetworkProbe):
@@ -148,18 +173,21 @@ class KeepAliveProbe(NetworkProbe):
 
     def send(self, method: str, body: str, headers: dict[str, str], name: str = "") -> int:
         """Send a request, and return the HTTP status. `name` is the host in the certificate, if that is not `host`."""
+        return self._exchange(method, body, headers, name)[0]
+
+    def _exchange(self, method: str, body: str, headers: dict[str, str], name: str) -> tuple[int, bytes]:
         connection = self._take_idle_connection() or self._connect(name)
         try:
             connection.request(method, self.path, body or None, headers)
             reply = connection.getresponse()
-            reply.read()
+            content = reply.read()
         except BaseException:
             connection.close()
             self._idle.clear()  # the other idle connections have probably failed as well
             raise
         if connection.sock is not None:  # if closed, http.client would reconnect to `name`
             self._idle.append((time.monotonic(), connection))
-        return reply.status
+        return reply.status, content
 
     def _take_idle_connection(self) -> http.client.HTTPSConnection | None:
         """The connection that was used last, unless the server may have closed it."""
@@ -184,16 +212,15 @@ class KeepAliveProbe(NetworkProbe):
         return ssl.create_default_context(cadata=self.ca or None)
 
 
-class PublicPageProbe(KeepAliveProbe):
+class PublicPageProbe(VisitorProbe, KeepAliveProbe):
     """Request a page of the public host, which is reached at `host`."""
 
     kind: Literal["public-page"] = "public-page"
     name: str
 
-    def check(self) -> None:
-        """Any status but 200 is a failure."""
-        if (status := self.send("GET", "", {"User-Agent": "haproof"}, self.name)) != http.client.OK:
-            raise OSError(f"HTTP {status}")
+    def fetch(self) -> tuple[int, bytes]:
+        """Over a connection that is kept."""
+        return self._exchange("GET", "", {"User-Agent": "haproof"}, self.name)
 
 
 class SqlProbe(ServiceProbe):

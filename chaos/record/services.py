@@ -4,10 +4,11 @@ import base64
 import json
 import shlex
 from collections.abc import Iterable
+from http.client import HTTPException
 from pathlib import Path
 
+from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from chaos.drills import PUBLIC_LONG_TIMEOUT
-from chaos.evaluation.drill import PAGE_RESPONSE_MAX_S
 from chaos.faults.selection import RoleSnapshot
 from chaos.record.ledger import DrillData
 from chaos.record.probe import (
@@ -24,6 +25,9 @@ from chaos.record.probe import (
 from chaos.record.sql import SiteDatabase
 from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWriter, WritePlan
 from chaos.state import TargetState
+from chaos.timers import EDITOR_TIMEOUT_S
+from common.page import explain_incomplete_page, find_passages
+from common.poll import NotYet, poll
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.ndb import NdbCluster
@@ -40,8 +44,7 @@ PAGE_INTERVAL_S, PAGE_TIMEOUT_S = 1.0, PAGE_RESPONSE_MAX_S
 LONG_TIMEOUT_INTERVAL_S, LONG_TIMEOUT_S = 0.5, 20.0
 INTERVAL_S, SLOW_INTERVAL_S = 0.05, 0.2  # the second for probes that start programs or write
 ROW_INTERVAL_S, POST_INTERVAL_S, UPLOAD_INTERVAL_S = 0.1, 1.5, 2.0
-# Browsers wait longer than probes, and a write that waits is not lost.
-EDITOR_TIMEOUT_S = 60.0
+PAGE_COPIES = 2  # of the front page, to find the texts that do not change with each request
 CONFIG_MAP = "haproof-drill"  # the ConfigMap that the API probes write to
 VOLUME_MOUNTS = f"/var/lib/kubelet/pods/*/volumes/kubernetes.io~nfs/{VOLUME}"
 # Scripts for SshProbe: each prints one line for each line that it reads. LOOP calls the script's function `check`; the
@@ -106,7 +109,7 @@ check() {{
 
 
 def plan_probes(target: TargetState, roles: RoleSnapshot, targets: Iterable[Machine]) -> ProbePlan:
-    """All probes; the plan contains secrets. Raises ActionFailed and ApiException.
+    """All probes; the plan contains secrets. Raises ActionFailed, ApiException and DeadlineExceeded.
 
     Files and cluster names are probed on a worker that has a replica and is no target of the drill. If there is none,
     they are not probed.
@@ -115,7 +118,7 @@ def plan_probes(target: TargetState, roles: RoleSnapshot, targets: Iterable[Mach
     serving = [worker for worker in environment.with_role(Role.WORKER) if roles.replicas.get(worker.name)]
     untouched = [worker for worker in serving if worker not in targets]
     probes = (
-        *create_visitor_probes(environment),
+        *(_learn_content(probe) if probe.whole_page else probe for probe in create_visitor_probes(environment)),
         *_long_timeout_probes(environment),
         *_api_probes(environment, cluster),
         *_database_probes(environment, target.ndb),
@@ -149,12 +152,29 @@ def create_visitor_probes(environment: Environment) -> list[PageProbe | PublicPa
             interval_s=INTERVAL_S,
         )
         small_file.append(outside)
-    changes = {"path": FRONT_PAGE, "timeout_s": PAGE_TIMEOUT_S, "interval_s": PAGE_INTERVAL_S}
+    changes = {"path": FRONT_PAGE, "timeout_s": PAGE_TIMEOUT_S, "interval_s": PAGE_INTERVAL_S, "whole_page": True}
     pages = [
         type(probe).model_validate({**probe.model_dump(), **changes, "service": f"page/{probe.service}"})
         for probe in small_file
     ]
     return [*small_file, *pages]
+
+
+def _learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
+    """A probe that demands the content which its page has now; raises DeadlineExceeded without a whole page."""
+
+    def fetch_page() -> bytes:
+        try:
+            status, body = probe.fetch()
+        except (OSError, HTTPException) as error:
+            raise NotYet(f"{type(error).__name__}: {error}") from error
+        if why := explain_incomplete_page(status, body):
+            raise NotYet(why)
+        return body
+
+    what = f"a whole front page at {probe.host}"
+    copies = [poll(what, fetch_page, timeout_s=2 * PAGE_TIMEOUT_S) for _ in range(PAGE_COPIES)]
+    return probe.model_copy(update={"passages": find_passages(copies)})
 
 
 def _long_timeout_probes(environment: Environment) -> list[PageProbe | PublicPageProbe]:

@@ -15,7 +15,7 @@ Feature: The database tolerates failures
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-    @P5 @power_cut
+    @P5 @power_cut @core
     Scenario: Each data node in turn loses its power
       When each data node in turn loses its power
       Then the data are there again within the time that the target's timers allow
@@ -62,7 +62,7 @@ Feature: The database tolerates failures
 
   Rule: The site needs an SQL node
 
-    @P5 @short
+    @P5 @short @core
     Scenario: The SQL node loses its power
       When the SQL node loses its power while it is in use
       Then the data are there again as soon as a machine can serve them
@@ -72,7 +72,7 @@ Feature: The database tolerates failures
 
   Rule: The cluster's fall does not touch the database
 
-    @P6 @power_cut
+    @P6 @power_cut @core
     Scenario: The whole of Kubernetes loses its power
       When the whole of Kubernetes loses its power
       Then the data are there throughout

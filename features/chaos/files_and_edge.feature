@@ -8,7 +8,7 @@ Feature: Files wait for their server, and the public for the tunnel
 
   Rule: A file server that comes back is waited for
 
-    @P7 @power_cut
+    @P7 @power_cut @core
     Scenario: The file server loses its power for half a minute
       When the file server loses its power for half a minute
       Then the files are there again within the time that the target's timers allow
@@ -25,7 +25,7 @@ Feature: Files wait for their server, and the public for the tunnel
 
   Rule: The public comes by the tunnel alone
 
-    @P9 @power_cut @short
+    @P9 @power_cut @short @core
     Scenario: The connector of the tunnel loses its power
       When the connector of the tunnel loses its power
       Then the public host is there again within the time that the target's timers allow
@@ -58,7 +58,7 @@ Feature: Files wait for their server, and the public for the tunnel
 
   Rule: All that was acknowledged outlives a cold start
 
-    @P12 @power_cut
+    @P12 @power_cut @core
     Scenario: Everything loses its power at once
       When everything loses its power at once
       Then visitors are served again within the time that the target's timers allow

@@ -9,7 +9,7 @@ Feature: Masters fail, one at a time
 
   Rule: The site needs no master
 
-    @P1 @P3
+    @P1 @P3 @core
     Scenario: The master that is not the API's endpoint loses its power
       When the master that is not the API's endpoint loses its power
       Then visitors are served again within the time that the target's timers allow

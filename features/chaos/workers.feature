@@ -9,7 +9,7 @@ Feature: Workers are redundant
 
   Rule: Others carry the load of a worker that is gone
 
-    @P2 @P3 @power_cut
+    @P2 @P3 @power_cut @core
     Scenario: A worker that serves visitors loses its power
       When a worker that serves visitors loses its power
       Then visitors are served again within the time that the target's timers allow
@@ -25,7 +25,7 @@ Feature: Workers are redundant
 
   Rule: The virtual address outlives the node that announces it
 
-    @P3 @P4 @power_cut
+    @P3 @P4 @power_cut @core
     Scenario: The announcer of the virtual address loses its power
       When the node that announces the virtual address loses its power
       Then visitors are served again within the time that the target's timers allow

@@ -2,11 +2,13 @@
 
 import secrets
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
 import pytest
 from pytest_bdd import given, then, when
 
+from chaos.drills import DRILLS
 from chaos.record.ledger import TABLE_PREFIX
 from common.poll import poll
 from environments.model import Environment, Machine
@@ -17,6 +19,7 @@ from provisioning.actions.sql_node import ACCESS_DENIED, Database, MysqlAccount
 from provisioning.clients.ssh import CommandResult
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
+from steps.drills import DrillRunner
 from steps.machines import find_outsider
 from steps.site.backup import restore_backup
 
@@ -199,21 +202,21 @@ def checkpointed_row(table: str, database: Database) -> tuple[str, ...]:
 
 
 @when("a row is written to it, and each data node in turn is stopped meanwhile", target_fixture="readings")
-def stop_each_in_turn(table: str, ndb: NdbCluster, database: Database) -> dict[str, tuple[list[str], list[str]]]:
-    """For each data node: the value written before it stopped, and the values read while it was down."""
-    readings = {}
-    for number, machine in enumerate(ndb.data):
-        value = secrets.token_hex(8)
+def stop_each_in_turn(
+    table: str, ndb: NdbCluster, database: Database, drills: DrillRunner, request: pytest.FixtureRequest
+) -> dict[str, tuple[list[str], list[str]]]:
+    """For each data node: the value written before the drill, and the values read while that node was down."""
+    value, readings = secrets.token_hex(8), {}
+    database.as_site(f"INSERT INTO {table} VALUES (1, '{value}')")
+
+    def read_row(stopped: Sequence[Machine]) -> None:
         try:
-            database.as_site(f"INSERT INTO {table} VALUES ({number}, '{value}')")
-            ndb.stop(machine)
-            rows = database.as_site(f"SELECT said FROM {table} WHERE id = {number}")
+            rows = database.as_site(f"SELECT said FROM {table} WHERE id = 1")
         except ActionFailed as error:
             rows = [(f"nothing ({error.reason})",)]
-        finally:
-            ndb.restart(machine)
-            ndb.await_members(ndb.members)
-        readings[machine.name] = ([value], [row[0] for row in rows])
+        readings[stopped[0].name] = ([value], [row[0] for row in rows])
+
+    drills.run_for(request, replace(DRILLS["data-node-stopped"], rounds=len(ndb.data)), read_row)
     return readings
 
 

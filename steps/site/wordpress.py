@@ -12,6 +12,7 @@ import requests
 from kubernetes.client.exceptions import ApiException
 from pytest_bdd import given, then, when
 
+from chaos.drills import DRILLS
 from chaos.record.ledger import PREFIX, delete_leftovers
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
@@ -22,6 +23,7 @@ from provisioning.clients.wordpress import Media, Post, WordPressClient, png, re
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod, describe_state, run_in_pods
+from steps.drills import DrillRunner
 
 REPLICAS_TIMEOUT_S = 240
 EXTRA_REPLICA_TIMEOUT_S = 90  # for one extra replica while the others run
@@ -335,12 +337,11 @@ def wait_for_replicas(
 
 
 @when("all replicas are deleted and others have taken their place", target_fixture="replicas")
-def delete_replicas(cluster: Cluster, replicas: tuple[Pod, ...]) -> tuple[Pod, ...]:
-    """Delete all replicas at once and wait for new ones."""
-    for replica in replicas:
-        cluster.core.delete_namespaced_pod(
-            replica.name, NAMESPACE, grace_period_seconds=0, _request_timeout=REQUEST_TIMEOUT_S
-        )
+def delete_replicas(
+    cluster: Cluster, replicas: tuple[Pod, ...], drills: DrillRunner, request: pytest.FixtureRequest
+) -> tuple[Pod, ...]:
+    """Delete all replicas at once, in a drill; returns the new ones."""
+    drills.run_for(request, DRILLS["all-replicas-deleted"])
     return wait_for_replicas(cluster, len(replicas), frozenset(replica.name for replica in replicas))
 
 

@@ -62,7 +62,9 @@ DRILL = {
 }
 
 
-FAILED_BY_DESIGN = EvaluatedPromise(P1, Finding(Verdict.REFUTED, "two are no majority"), "two are no majority")
+FAILED_BY_DESIGN = EvaluatedPromise(
+    P1, Finding(Verdict.REFUTED, "two are no majority", by_design=True), "two are no majority"
+)
 UNTESTED = EvaluatedPromise(P1, NOT_SELECTED)
 PROVEN_PROMISE = EvaluatedPromise(P2, PROVEN)
 UNBUILT_PROMISE = EvaluatedPromise(M1, Finding(Verdict.NOT_TESTED, "not built"))
@@ -71,7 +73,7 @@ UNBUILT_PROMISE = EvaluatedPromise(M1, Finding(Verdict.NOT_TESTED, "not built"))
 @pytest.mark.parametrize(
     ("promises", "outcome", "summary"),
     [
-        ([PROVEN_PROMISE, UNBUILT_PROMISE], Outcome.CERTIFIED, "1 of 1 promises tested"),
+        ([PROVEN_PROMISE, UNBUILT_PROMISE], Outcome.CERTIFIED, "1 of 2 promises tested, 1 not tested: M1"),
         ([FAILED_BY_DESIGN, PROVEN_PROMISE], Outcome.LIMITED, "2 of 2 promises tested, 1 failed by design: P1"),
         ([UNTESTED, PROVEN_PROMISE], Outcome.CHECKED, "1 of 2 promises tested, 1 not tested: P1"),
         (
@@ -84,7 +86,7 @@ UNBUILT_PROMISE = EvaluatedPromise(M1, Finding(Verdict.NOT_TESTED, "not built"))
             Outcome.INCONCLUSIVE,
             "1 of 2 promises tested, 1 failed by design: P1, 1 inconclusive: P2",
         ),
-        ([UNTESTED, UNBUILT_PROMISE], Outcome.INCONCLUSIVE, "0 of 1 promises tested, 1 not tested: P1"),
+        ([UNTESTED, UNBUILT_PROMISE], Outcome.INCONCLUSIVE, "0 of 2 promises tested, 2 not tested: P1, M1"),
         ([], Outcome.INCONCLUSIVE, "0 of 0 promises tested"),
     ],
 )

@@ -110,7 +110,7 @@ def test_first_screen_of_certificate_summarizes_results(pages: dict[str, Path], 
         evidence = certificate.locator("details[open]").inner_text()
     assert lines[:2] == [
         "Certified with limits",
-        "All 15 promises were tested: 14 hold, 1 cannot hold with this design.",
+        "15 of 17 promises were tested: 14 hold, 1 cannot hold with this design. Not tested: M1, M2.",
     ]
     assert lines[2].startswith(
         "Masters are redundant: when one fails, the other takes over (P1): two control-plane nodes"

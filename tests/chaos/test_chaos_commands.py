@@ -26,6 +26,7 @@ from chaos.record.probe import ProbePlan, TcpProbe
 from chaos.record.recorder import RecorderFailed, start_recorder
 from chaos.record.sql import SiteDatabase
 from chaos.record.workload import EditorLogin, RowWriter, WritePlan
+from chaos.timers import Timers
 from common.cpu_priority import prioritize_session
 from common.poll import NotYet, poll
 from provisioning.session import Session
@@ -96,7 +97,7 @@ def test_misspelt_fault_or_target_gets_suggestion(
 def test_dry_run_prints_faults_and_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     session = SimpleNamespace(environment=ENVIRONMENT, cluster=None)  # without state, there is no lock and no journal
     monkeypatch.setattr(commands, "open_session", lambda _: session)
-    monkeypatch.setattr(commands, "TargetState", lambda *_: SimpleNamespace(roles=lambda: FACTS))
+    monkeypatch.setattr(commands, "TargetState", lambda *_: SimpleNamespace(roles=lambda: FACTS, timers=Timers))
     code, output = run_command("run", "sql-power", "--chaos", "lab", "--seed", "7", "--dry-run")
     assert code == 0, output
     assert "power cut: srvdbm-sql01, for 15 s" in output

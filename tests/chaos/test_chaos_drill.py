@@ -16,7 +16,7 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from chaos import runner, state
+from chaos import monitor, runner, state
 from chaos.drills import DRILLS, PUBLIC, BudgetContext, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.outages import explain_unsteady
@@ -41,7 +41,7 @@ from chaos.record.history import (
 from chaos.record.ledger import DrillData
 from chaos.runner import DrillNotStarted, DrillRun, describe_plan, select_targets
 from chaos.schedule import create_drill
-from chaos.state import DOWN_PREFIX, HEALTHY_STATE
+from chaos.state import HEALTHY_STATE
 from chaos.timers import Budget, Timers
 from common.verdict import Finding, NotApplicable, NotTested, Verdict
 from environments.load import find_environment, load_environment
@@ -94,6 +94,7 @@ class FakeTarget:
     powers: Powers = field(default_factory=Powers)
     states: dict[str, str] = field(default_factory=lambda: {"site": HEALTHY_STATE})
     public_host: str = HEALTHY_STATE
+    machines_down: Callable[[], list[str]] | None = None  # in place of the powers' states
     announcer_and_leader: Callable[[], Mapping[str, str]] = dict
     recorders: dict[str, FakeProcess] = field(default_factory=dict)
     healer: FakeProcess = field(default_factory=FakeProcess)
@@ -139,8 +140,12 @@ class FakeTarget:
         return evaluate_record(self.history)
 
     def read_states(self, timeout_s: float | None = None) -> Mapping[str, str]:
-        down = [machine.name for machine in MACHINES if self.powers.states[machine.vmid] != "running"]
-        return {"machines": f"{DOWN_PREFIX}{', '.join(down)}" if down else HEALTHY_STATE} | self.states
+        return dict(self.states)
+
+    def read_machines_down(self) -> list[str]:
+        if self.machines_down:
+            return self.machines_down()
+        return [machine.name for machine in MACHINES if self.powers.states[machine.vmid] != "running"]
 
     def read_announcer_and_leader(self) -> Mapping[str, str]:
         return self.announcer_and_leader()
@@ -169,6 +174,7 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
         roles = staticmethod(lambda: FACTS)
         timers = staticmethod(Timers)
         states = staticmethod(fake_target.read_states)
+        list_machines_down = staticmethod(fake_target.read_machines_down)
         public_host = staticmethod(lambda timeout_s=0.0: fake_target.public_host)
         announcer_and_leader = staticmethod(fake_target.read_announcer_and_leader)
 
@@ -222,10 +228,12 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     monkeypatch.setattr(runner, "plan_writes", lambda *_: write_plan)
     monkeypatch.setattr(runner, "full_recovery", lambda _: Budget({"boot": 2.0}))
     durations_s = {"STEADY_S": 0.6, "STEADY_CHECK_INTERVAL_S": 0.05, "WRITTEN_WITHIN_S": 0.1, "AFTERWARDS_S": 0.3}
-    durations_s |= {"CHECK_INTERVAL_S": 0.05, "ROLES_CHECK_INTERVAL_S": 0.05, "VISITORS_CHECK_INTERVAL_S": 0.05}
+    durations_s |= {"CHECK_INTERVAL_S": 0.05, "AFTERWARDS_MAX_S": 1.0}
     durations_s |= {"HEALTHY_TIMEOUT_S": 0.2, "STEADY_TIMEOUT_S": 2.0}
     for name, duration_s in durations_s.items():
         monkeypatch.setattr(runner, name, duration_s)
+    for name in ("CHECK_INTERVAL_S", "ROLES_CHECK_INTERVAL_S", "VISITORS_CHECK_INTERVAL_S"):
+        monkeypatch.setattr(monitor, name, 0.05)
     return fake_target
 
 
@@ -420,7 +428,7 @@ def test_drill_waits_for_site_after_faults_are_undone(fake_target: FakeTarget) -
 
 def test_drill_stops_after_computer_slept(fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch) -> None:
     """The monotonic clock stops during sleep: without this check, the fault would last too long."""
-    fake_target.on_fault = lambda: monkeypatch.setattr(runner, "get_suspended_s", lambda: 1e9)
+    fake_target.on_fault = lambda: monkeypatch.setattr(monitor, "get_suspended_s", lambda: 1e9)
     finding = fake_target.run(replace(DRILL, steps=(FaultStep("power cut", "connector", 60),))).finding
     assert finding.verdict is Verdict.INCONCLUSIVE
     assert "this computer slept for" in finding.reason
@@ -441,12 +449,12 @@ def test_lab_allows_longer_outage_than_any_drill_budget() -> None:
     ("fail", "reason"),
     [
         (
-            lambda target: target.states.update(machines=f"{DOWN_PREFIX}srv-tunnel01, srv-nfs01"),
+            lambda target: setattr(target, "machines_down", lambda: ["srv-tunnel01", "srv-nfs01"]),
             "more machines are down than chaos.machines_down_max allows (down: srv-tunnel01, srv-nfs01)",
         ),
         (
-            lambda target: target.states.update(machines="no answer: HypervisorError"),
-            "the hypervisor no longer reports which machines are down: no answer: HypervisorError",
+            lambda target: setattr(target, "machines_down", Mock(side_effect=HypervisorError("timed out"))),
+            "the hypervisor no longer reports which machines are down: HypervisorError",
         ),
         (
             lambda target: setattr(target, "announcer_and_leader", Mock(side_effect=RuntimeError("no such pod"))),
@@ -499,7 +507,7 @@ def test_stopped_drill_deletes_its_posts_when_machines_have_booted(fake_target: 
     """After an early stop, the SQL node or the file server may still boot."""
     unreachable = ActionFailed("no connection", machine="srvdbm-sql01")
     fake_target.delete_data = delete = Mock(side_effect=[unreachable, unreachable, None])
-    fake_target.on_fault = lambda: fake_target.states.update(machines="no answer: HypervisorError")
+    fake_target.on_fault = lambda: setattr(fake_target.healer, "exit_code", -9)
     fake_target.run()
     assert delete.call_count == 3
     assert not [line for line in fake_target.messages if "could not be deleted" in line]
@@ -603,7 +611,8 @@ def test_promised_time_replaces_longer_budget(fake_target: FakeTarget) -> None:
     limits = {limit.service: limit for limit in fake_target.history.select(TimeLimit)}
     assert limits["vip"].formula == "promised by the environment: 3 s"
     assert (limits["vip"].seconds, limits["vip"].full_outage_s, limits["vip"].during_fault_s) == (3, 3, 3)
-    assert limits["write/row"].formula == "takeover 2 s; full outage: takeover 9 s"
+    assert limits["write/row"].formula == "takeover 2 s; full outage: takeover 9 s; promised by the environment: 5 s"
+    assert limits["page/vip"].seconds == 3, "what is promised for the site binds its pages"
 
 
 def test_drill_without_matching_machine_is_not_tested(fake_target: FakeTarget) -> None:

@@ -12,12 +12,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from chaos.drills import DRILLS, PAGES, BudgetContext, Drill
+from chaos.drills import DRILLS, BudgetContext, Drill
 from chaos.faults import scripts
 from chaos.faults.journal import HealFailed, Journal, PendingHeal
 from chaos.faults.kinds import KINDS, FaultTarget, HypervisorFault, ShellFault
 from chaos.faults.selection import RoleSnapshot, TargetUnavailable
-from chaos.runner import count_machines_down, select_targets
+from chaos.limits import build_time_limit, outlast_takeovers
+from chaos.planning import count_machines_down, list_targets, select_targets
 from chaos.state import TargetState
 from chaos.timers import Budget, Timers, longest
 from environments.load import find_environment, load_environment
@@ -343,20 +344,25 @@ def compute_budgets(drill: Drill) -> Mapping[str, Budget]:
             machine for fault in select_targets(drill, choose_roles(drill), 7, number) for machine in fault.machines
         ]
         context = BudgetContext(timers, choose_roles(drill), targets, drill.hold_s)
-        for service, budget in drill.budgets(context).items():
+        for service, budget in drill.compute_budgets(context).items():
             longest_budgets[service] = longest(longest_budgets.get(service, budget), budget)
     return longest_budgets
 
 
-@pytest.mark.parametrize("name", DRILLS)
-def test_failover_must_finish_before_heal(name: str) -> None:
+@pytest.mark.parametrize("ndb_heartbeat_s", [1.5, 5.0])
+@pytest.mark.parametrize("name", [name for name, drill in DRILLS.items() if drill.rounds])
+def test_failover_must_finish_before_heal(name: str, ndb_heartbeat_s: float) -> None:
     """Otherwise a target without failover would recover in time, too, and the drill could not fail."""
-    drill = DRILLS[name]
-    for service, budget in compute_budgets(drill).items():
-        full_outage = budget.full_outage or budget
-        # Pages and posts are probed too seldom to distinguish an outage from single failures.
-        if not budget.during_fault_s and service not in (*PAGES, "write/post"):
-            assert min(step.hold_s for step in drill.steps) > full_outage.total_s, f"{service}: {full_outage}"
+    roles = choose_roles(DRILLS[name])
+    targets = list_targets([select_targets(DRILLS[name], roles, 7)])
+    context = BudgetContext(Timers(ndb_heartbeat_s=ndb_heartbeat_s), roles, targets, DRILLS[name].hold_s)
+    drill = outlast_takeovers(DRILLS[name], context)
+    for service, budget in drill.compute_budgets(context).items():
+        limit = build_time_limit(service, budget)
+        # Pages and editors are judged by the requests that they send after the takeover.
+        if limit.takeover and not limit.during_fault_s and not limit.pending_s:
+            assert min(step.hold_s for step in drill.steps) > limit.down_max_s, f"{service}: {budget}"
+    assert not drill.core or ndb_heartbeat_s == 5.0 or drill is DRILLS[name], "the lab's timers need no longer fault"
 
 
 def test_partition_needs_second_machine() -> None:

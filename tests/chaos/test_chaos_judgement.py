@@ -86,7 +86,10 @@ def stored_rows(*names: str, digest: str = "") -> list[StoredItem]:
 def history(*events: Iterable[Event], phases: Sequence[tuple[str, float]] = PHASES, **header: object) -> History:
     """Return a record; `header` replaces values of its header."""
     phase_events = [Phase.model_validate({"name": name, "at_s": at_s}) for name, at_s in phases]
-    return History([HEADER.model_copy(update=header), *phase_events, *chain.from_iterable(events)])
+    recorded = [*chain.from_iterable(events)]
+    probed = {event.service for event in recorded if isinstance(event, ProbeResult)}
+    header = {"intervals_s": {service: INTERVALS_S[service] for service in probed & {*SERVICES}}} | header
+    return History([HEADER.model_copy(update=header), *phase_events, *recorded])
 
 
 def to_text(record: History) -> str:
@@ -111,11 +114,25 @@ def test_outage_beyond_budget_fails_with_measured_and_allowed_time() -> None:
     assert "site, inside: back after 6.1 s (± 0.10 s), 4.0 s allowed" in result.finding.reason
 
 
-def test_outage_until_end_of_record_is_inconclusive() -> None:
+@pytest.mark.parametrize("limit", [budget(60), []])
+def test_service_that_never_recovers_fails_with_or_without_limit(limit: list[Event]) -> None:
+    result = evaluate_record(history(power_cut(), probes("vip", (12, 41)), limit))
+    assert result.finding.verdict is Verdict.REFUTED
+    assert result.finding.reason == (
+        "site, inside: when the target was healthy again, no request succeeded: TimeoutError"
+    )
+
+
+def test_outage_that_begins_at_end_of_record_is_inconclusive() -> None:
     """The budget is not used up, and the record does not show whether the service recovered."""
-    result = evaluate_record(history(power_cut(), probes("vip", (12, 41)), budget(60)))
+    result = evaluate_record(history(power_cut(), probes("vip", (35, 41)), budget(60)))
     assert result.finding.verdict is Verdict.INCONCLUSIVE
     assert result.finding.reason == "site, inside: still unavailable when the drill ended"
+
+
+def test_replica_that_moved_to_another_worker_need_not_recover() -> None:
+    result = evaluate_record(history(power_cut(), probes("vip", None), probes("pod/a", (12, 41)), budget(0)))
+    assert result.finding.verdict is Verdict.PROVEN
 
 
 def failed_probes(*down: tuple[float, float], share: int = 1, service: str = "vip") -> list[ProbeResult]:
@@ -151,7 +168,8 @@ def failed_probes(*down: tuple[float, float], share: int = 1, service: str = "vi
         ),
         (budget(20, full_outage_s=5), [(12, 18)], "unavailable for 6.0 s (± 0.10 s), 5.0 s allowed"),
         (budget(20, full_outage_s=0), [(12, 18)], "unavailable for 6.0 s (± 0.10 s); no outage is allowed"),
-        (budget(20, full_outage_s=5), [(12, 16), (30, 34)], ""),
+        (budget(20, full_outage_s=5), [(12, 16), (30, 34)], "unavailable, before and after the repair, for 8.0 s"),
+        (budget(20, full_outage_s=5, second_outage_s=5), [(12, 16), (30, 34)], ""),
     ],
 )
 def test_outages_before_and_after_repair_have_own_and_common_budgets(
@@ -403,7 +421,7 @@ def test_blocked_write_is_write_outage_while_reads_succeed() -> None:
         for number in range(400)
     ]
     stored_items = [StoredItem(item_type="row", name=row.name, digest="d") for row in rows]
-    intervals_s = INTERVALS_S | {"write/row": 0.1}
+    intervals_s = {"sql": 0.1, "write/row": 0.1}
     events = (power_cut(), probes("sql", None), rows, stored_items, budget(7, "write/row"))
     result = evaluate_record(history(*events, intervals_s=intervals_s))
     row_service = next(service for service in result.services if service.name == "write/row")

@@ -375,22 +375,24 @@ def test_reports_of_kubernetes_and_database_are_used_last() -> None:
 
 
 @pytest.mark.parametrize(
-    ("status_code", "location", "state"),
+    ("status_code", "location", "body", "state"),
     [
-        (200, "", HEALTHY_STATE),
-        (302, "http://172.31.0.100/home/", HEALTHY_STATE),
-        (302, "http://172.31.0.100/wp-admin/install.php", NO_TABLES),
-        (500, "", "HTTP 500"),
+        (200, "", b"<html><body>Hello world!</body></html>", HEALTHY_STATE),
+        (200, "", b"", "an empty page"),
+        (302, "http://172.31.0.100/home/", b"", HEALTHY_STATE),
+        (302, "http://172.31.0.100/wp-admin/install.php", b"", NO_TABLES),
+        (500, "", b"", "HTTP 500"),
     ],
 )
-def test_redirect_to_installer_is_an_outage(
-    status_code: int, location: str, state: str, monkeypatch: pytest.MonkeyPatch
+def test_empty_page_and_redirect_to_installer_are_outages(
+    status_code: int, location: str, body: bytes, state: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """WordPress redirects all visitors to it if the database has lost its tables."""
     response = requests.Response()
     response.status_code, response.headers["Location"] = status_code, location
+    response._content = body
     monkeypatch.setattr(WordPressClient, "request", lambda *_, **__: response)
-    public_response = PublicResponse(status_code, {"location": (location,)}, b"")
+    public_response = PublicResponse(status_code, {"location": (location,)}, body)
     monkeypatch.setattr(PublicHost, "get", lambda *_, **__: public_response)
     target = create_target()
     assert (target._site(), target.public_host()) == (state, state)

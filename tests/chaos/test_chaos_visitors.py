@@ -51,7 +51,7 @@ def create_site_probes(down: tuple[float, float] | None, share: int = 1) -> list
         ([create_site_probes((12, 18))], "Visitors were without the site for 6.0 s."),
         (
             [create_site_probes((12, 28), share=3), budget(40, total_s=9.5), budget(40, "public", total_s=9.5)],
-            "Visitors were served, but some requests failed for 16.0 s of 40 s allowed.",
+            "Visitors were served, but 34 % of requests failed for 16.0 s of 40 s allowed.",
         ),
         (
             [create_site_probes((12, 35)), budget(40, during_fault_s=18), budget(40, "public", during_fault_s=18)],

@@ -201,7 +201,7 @@ MUTATIONS = (
     Mutation(
         "later-tables-keep-nothing",
         ("Each data node in turn is stopped",),
-        "with srv.* stopped: expected .* read",
+        r"writes \(row\) acknowledged and lost",
         run_sql("SET GLOBAL default_storage_engine=BLACKHOLE", "SET GLOBAL default_storage_engine=ndbcluster"),
     ),
     Mutation(

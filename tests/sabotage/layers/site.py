@@ -293,7 +293,7 @@ MUTATIONS = (
     Mutation(
         "uploads-on-the-pods-disk",
         ("An image that is uploaded through the virtual address is on every replica", "All replicas are deleted"),
-        "expected .* as uploaded",
+        r"expected .* as uploaded|writes \(upload\) acknowledged and lost",
         patch_pods(EMPTY_DIR, NO_EMPTY_DIR),
     ),
     Mutation(

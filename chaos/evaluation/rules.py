@@ -1,0 +1,149 @@
+"""The rules for one service in one round of a drill. A rule yields a message for each way in which it is broken.
+
+To add a rule, write a function and list it in RULES. More failures must never make a rule hold.
+"""
+
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import accumulate
+
+from certificate.tolerances import PAGE_RESPONSE_MAX_S, SHARE_DEVIATIONS
+from chaos.evaluation.injected import InjectedFault
+from chaos.evaluation.loss import RoundLoss, get_heal_s, measure_round
+from chaos.evaluation.outages import Outage
+from chaos.record.history import ProbeResult, TimeLimit
+
+WINDOW_MIN = 16  # requests; in fewer, all may fail by chance
+# Responses in the first third of a fault show no takeover: they may come before the fault has its effect.
+EFFECTIVE_AFTER = 1 / 3
+
+
+@dataclass(frozen=True)
+class ServiceRound:
+    """A service from the first of `faults` until the next round starts at `next_s`, or the record ends at `until_s`.
+
+    `outages` are those that count, and `probes` are in the order of sending; both may be from other rounds too.
+    """
+
+    limit: TimeLimit
+    faults: Sequence[InjectedFault]
+    next_s: float
+    outages: Sequence[Outage]
+    probes: Sequence[ProbeResult]
+    interval_s: float
+    until_s: float
+
+    @cached_property
+    def loss(self) -> RoundLoss:
+        """What the service lost."""
+        return measure_round(self.outages, self.faults, self.next_s, self.until_s)
+
+    @property
+    def last_fault_s(self) -> float:
+        """When the last fault was injected."""
+        return self.faults[-1].inject_began_s
+
+    @property
+    def heal_s(self) -> float:
+        """When the drill began to undo the last fault; infinite if it never did."""
+        return get_heal_s(self.faults)
+
+    def is_unserved(self, probe: ProbeResult) -> bool:
+        """Whether a request failed or outlasted a visitor's patience, in an outage that counts."""
+        return (not probe.ok or probe.ended_s - probe.intended_s > PAGE_RESPONSE_MAX_S) and any(
+            outage.began_s - outage.error_s <= probe.ended_s
+            and probe.intended_s <= outage.end_s(self.until_s) + outage.error_s
+            for outage in self.outages
+        )
+
+    def list_sent(self, since_s: float, before_s: float) -> list[ProbeResult]:
+        """The requests of this time."""
+        return [probe for probe in self.probes if since_s <= probe.intended_s < before_s]
+
+
+def outages_end_in_time(service: ServiceRound) -> Iterable[str]:
+    """The limits before the repair and after it, and those of both together: outages add up."""
+    loss, limit = service.loss, service.limit
+    after_heal_max_s = max(limit.seconds - limit.during_fault_s, limit.second_outage_s)
+    # A machine that takes its address back does so after its boot: only the length of that outage counts.
+    after_heal = (
+        ("after the repair, failing for", loss.second_outage_s)
+        if limit.second_outage_s
+        else ("after the repair, back after", loss.after_heal_s)
+    )
+    twice = "before and after the repair"
+    for what, measured_s, error_s, most_s in (
+        ("back after", loss.after_fault_s, loss.error_s, limit.seconds),
+        ("unavailable for", max(loss.down_by_phase_s), loss.error_s, limit.down_max_s),
+        (*after_heal, loss.error_s, after_heal_max_s),
+        (f"failing, {twice}, for", loss.failing_s, 0.0, limit.seconds + limit.second_outage_s),
+        (f"unavailable, {twice}, for", loss.down_s, 2 * loss.error_s, limit.down_max_s + limit.second_outage_s),
+        ("in all, not served for", loss.affected_s, 0.0, math.inf if limit.promised_s is None else limit.promised_s),
+    ):
+        if measured_s > most_s + error_s:
+            allowed = f", {most_s:.1f} s allowed" if most_s else "; no outage is allowed"
+            source = " by chaos.promises_s" if most_s == limit.promised_s else ""
+            yield f"{what} {measured_s:.1f} s (± {error_s:.2f} s){allowed}{source}"
+
+
+def another_machine_takes_over(service: ServiceRound) -> Iterable[str]:
+    """Where the design has a substitute, an outage must end before the repair, unless the drill cut the fault short."""
+    held_s = service.heal_s - service.last_fault_s
+    if not service.limit.takeover or not service.limit.takeover_s <= held_s < math.inf or not service.outages:
+        return
+    since_s = service.last_fault_s + EFFECTIVE_AFTER * held_s
+    if not any(probe.ok and since_s <= probe.ended_s <= service.heal_s for probe in service.probes):
+        yield f"nothing took over in the {held_s:.0f} s that the fault lasted"
+
+
+def later_requests_are_served(service: ServiceRound) -> Iterable[str]:
+    """The time for pending requests is for them alone: one that is sent in it must be served."""
+    limit = service.limit
+    if not limit.pending_s:
+        return
+    within_s = limit.seconds - limit.pending_s
+    late = service.list_sent(service.last_fault_s + within_s + service.interval_s, service.heal_s)
+    if unserved := [probe for probe in late if service.is_unserved(probe)]:
+        after_s = unserved[-1].intended_s - service.last_fault_s
+        yield f"a request sent {after_s:.1f} s after the fault was not served, {within_s:.1f} s allowed"
+
+
+def only_lost_replicas_fail(service: ServiceRound) -> Iterable[str]:
+    """In no stretch of requests do more fail than the lost replicas explain."""
+    if (share := service.limit.failing_share) is None:
+        return
+    exempt = service.limit.share_exempt_s / service.interval_s
+    for phase in ((service.faults[0].inject_began_s, service.heal_s), (service.heal_s, service.next_s)):
+        totals = [0, *accumulate(map(service.is_unserved, service.list_sent(*phase)))]
+        for size in _list_window_sizes(len(totals) - 1):
+            failed = max(after - before for before, after in zip(totals, totals[size:], strict=False))
+            count = max(0.0, size - exempt)
+            if failed > exempt + count * share + SHARE_DEVIATIONS * math.sqrt(count * share * (1 - share)):
+                yield (
+                    f"{100 * failed / size:.0f} % of {size} requests in a row failed, "
+                    f"and {100 * share:.0f} % of the replicas were lost"
+                )
+
+
+def _list_window_sizes(count: int) -> Iterator[int]:
+    """From all requests down to WINDOW_MIN, each a quarter shorter than the one before."""
+    while count >= WINDOW_MIN:
+        yield count
+        count = count * 3 // 4
+
+
+# In this order: a result shows the first message.
+RULES: Sequence[Callable[[ServiceRound], Iterable[str]]] = (
+    outages_end_in_time,
+    another_machine_takes_over,
+    later_requests_are_served,
+    only_lost_replicas_fail,
+)
+
+
+def list_broken_rules(service: ServiceRound) -> Iterator[str]:
+    """The messages of all rules."""
+    for rule in RULES:
+        yield from rule(service)

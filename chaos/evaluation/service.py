@@ -1,0 +1,167 @@
+"""Evaluates one service of a drill: its outages in each round against its limits, and whether it recovered."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from certificate.names import name_service
+from certificate.tolerances import HEAL_MAX_S
+from chaos.evaluation.causes import find_causes
+from chaos.evaluation.injected import InjectedFault, group_rounds
+from chaos.evaluation.loss import RoundLoss, find_forgiven, is_delay_only, measure_round, start_at_fault
+from chaos.evaluation.outages import LATE_SHARE, Outage
+from chaos.evaluation.rules import ServiceRound, list_broken_rules
+from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, History, ProbeResult, StateChange, TimeLimit
+from common.verdict import Finding, Verdict
+
+
+@dataclass(frozen=True)
+class ServiceResult:
+    """A service's outages with the causes of each, and the result.
+
+    `down_s` and `partial_s` are those of the round that lost most, and `allowed` is the longest limit. `rounds` has the
+    loss and the limit of each. `restored_s`: the longest time from a fault, or from undoing it, until recovery.
+    `forgiven` is the one of `outages` that is shown, but too short to count.
+    """
+
+    name: str
+    outages: tuple[Outage, ...]
+    causes: tuple[tuple[str, ...], ...]
+    allowed: TimeLimit | None
+    restored_s: float
+    finding: Finding
+    down_s: float = 0.0
+    partial_s: float = 0.0
+    rounds: tuple[tuple[RoundLoss, TimeLimit | None], ...] = ()
+    forgiven: Outage | None = None
+
+    @property
+    def allowed_s(self) -> float | None:
+        """How long requests may fail, in seconds; None without a time limit."""
+        return self.allowed.seconds if self.allowed else None
+
+    @property
+    def down_allowed_s(self) -> float | None:
+        """How long all requests may fail, in seconds; None without a time limit."""
+        if self.allowed is None:
+            return None
+        twice = any(all(loss.down_by_phase_s or [0]) for loss, _ in self.rounds)
+        return self.allowed.down_max_s + (self.allowed.second_outage_s if twice else 0.0)
+
+
+@dataclass(frozen=True)
+class Measurements:
+    """What a record shows about all services, each by its id.
+
+    `unmeasured` says why a service's outages are unknown. `unrecovered` has the findings of services that did not work
+    at the end of a round.
+    """
+
+    history: History
+    faults: Sequence[InjectedFault]
+    probes: Mapping[str, Sequence[ProbeResult]]
+    outages: Mapping[str, Sequence[Outage]]
+    unmeasured: Mapping[str, str]
+    unrecovered: Mapping[str, Finding]
+
+
+def evaluate_service(service: str, measured: Measurements, limits: Sequence[TimeLimit]) -> ServiceResult:
+    """The result of a service; it has several `limits` if each is for the loss of another machine."""
+    faults, until_s = measured.faults, measured.history.ended_s
+    own = tuple(measured.outages.get(service, ()))
+    since_s = faults[0].inject_began_s if faults else until_s
+    forgiven = find_forgiven(own, faults, until_s)
+    relevant = [
+        start_at_fault(outage, since_s, until_s)
+        for outage in own
+        if not is_delay_only(outage, until_s) and outage is not forgiven
+    ]
+    rounds = tuple(
+        (measure_round(relevant, group, next_s, until_s), _find_limit(group, limits))
+        for group, next_s in group_rounds(faults)
+    )
+    losses = [loss for loss, _ in rounds]
+    return ServiceResult(
+        service,
+        own,
+        causes=tuple(find_causes(service, outage, measured.outages, until_s) for outage in own),
+        allowed=max(limits, key=lambda limit: limit.seconds, default=None),
+        restored_s=max((max(loss.after_fault_s, loss.after_heal_s) for loss in losses), default=0.0),
+        finding=_judge(service, measured, relevant, limits),
+        down_s=max((loss.down_s for loss in losses), default=0.0),
+        partial_s=max((loss.partial_s for loss in losses), default=0.0),
+        rounds=rounds,
+        forgiven=forgiven,
+    )
+
+
+def _judge(service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]) -> Finding:
+    """A broken rule refutes, unless something other than the target may be its reason."""
+    if service in measured.unmeasured:
+        return Finding(Verdict.INCONCLUSIVE, measured.unmeasured[service])
+    if not (broken := _find_broken_rule(service, measured, outages, limits)):
+        if service in measured.unrecovered:
+            return measured.unrecovered[service]
+        if limits and measured.faults and any(outage.total and outage.ended_s is None for outage in outages):
+            return Finding(Verdict.INCONCLUSIVE, f"{name_service(service)}: still unavailable when the drill ended")
+        return Finding(Verdict.PROVEN)
+    if any(outage.probes_late for outage in outages):
+        doubt = "the probes themselves were late"
+    elif late_heal := _explain_late_heal(outages, measured.faults):
+        doubt = late_heal
+    elif not _find_broken_rule(service, measured, _drop_outages_without_cpu_time(outages, measured.history), limits):
+        doubt = "meanwhile other virtual machines took CPU time from this computer; repeat the drill"
+    else:
+        return Finding(Verdict.REFUTED, broken)
+    return Finding(Verdict.INCONCLUSIVE, f"{broken}; but {doubt}")
+
+
+def _find_broken_rule(
+    service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]
+) -> str:
+    """The first rule that `outages` break in any round; empty if there is none."""
+    history = measured.history
+    for faults, next_s in group_rounds(measured.faults):
+        if limit := _find_limit(faults, limits):
+            probes, interval_s = measured.probes.get(service, ()), history.header.intervals_s[service]
+            one_round = ServiceRound(limit, faults, next_s, outages, probes, interval_s, history.ended_s)
+            for message in list_broken_rules(one_round):
+                return f"{name_service(service)}: {message}"
+    return ""
+
+
+def _find_limit(faults: Sequence[InjectedFault], limits: Sequence[TimeLimit]) -> TimeLimit | None:
+    """The limit that applies while the machines of a round are down; limits without a machine apply in every round."""
+    machines = {"", *(name for fault in faults for name in fault.targets)}
+    return next((limit for limit in limits if limit.machine in machines), None)
+
+
+def _explain_late_heal(outages: Sequence[Outage], faults: Sequence[InjectedFault]) -> str:
+    """Why an outage may be due to a fault that was undone late or never; empty if it is the target's."""
+    for fault in faults:
+        names = f"{fault.name} of {', '.join(fault.targets)}"
+        if fault.heal_ended_s is None and any(outage.ended_s is None for outage in outages):
+            return f"{names} was never undone"
+        if (
+            fault.heal_began_s is not None
+            and fault.heal_ended_s is not None
+            and fault.heal_ended_s - fault.heal_began_s > HEAL_MAX_S
+        ):
+            return f"it took {fault.heal_ended_s - fault.heal_began_s:.0f} s to undo {names}"
+    return ""
+
+
+def _drop_outages_without_cpu_time(outages: Sequence[Outage], history: History) -> list[Outage]:
+    """The outages during most of which this computer had its CPU time, so that it cannot be their reason."""
+    changes = [change for change in history.select(StateChange) if change.subject == CPU_TIME]
+    taken_s = [
+        (change.at_s, until_s)
+        for change, until_s in zip(changes, [*(later.at_s for later in changes[1:]), history.ended_s], strict=False)
+        if change.state == CPU_TIME_TAKEN
+    ]
+
+    def had_cpu_time(outage: Outage) -> bool:
+        ended_s = outage.end_s(history.ended_s)
+        lost_s = sum(max(0.0, min(ended_s, end_s) - max(outage.began_s, start_s)) for start_s, end_s in taken_s)
+        return lost_s <= LATE_SHARE * (ended_s - outage.began_s)
+
+    return [outage for outage in outages if had_cpu_time(outage)]

@@ -1,0 +1,166 @@
+"""The safety monitor of a drill: records the target's own state, and stops a drill that is no longer safe."""
+
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import wait
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+
+import psutil
+
+from certificate.names import name_service
+from certificate.tolerances import CPU_TAKEN_MIN_PERCENT
+from chaos.drills import VISITORS
+from chaos.progress import DowntimeTracker
+from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, EventWriter, StateChange
+from chaos.record.recorder import RecorderProcess
+from chaos.record.tail import Tail
+from chaos.state import UNREACHABLE_ERRORS, TargetState
+from common import background
+
+CHECK_INTERVAL_S, ROLES_CHECK_INTERVAL_S = 2.0, 5.0  # more frequent checks would load the target themselves
+VISITORS_CHECK_INTERVAL_S = 0.5
+FAILED_CHECKS_MAX = 3  # so many in a row without a response of the hypervisor stop a drill; a busy one may miss one
+CLOCK_STEP_S = 1.0
+THREAD_EXIT_TIMEOUT_S = 30.0
+
+
+class DrillStopped(Exception):
+    """A drill must stop; the message says why."""
+
+
+def get_suspended_s() -> float:
+    """Seconds that this computer has been suspended since its boot; the monotonic clock does not count them."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
+
+
+def read_cpu_state() -> dict[str, str]:
+    """Whether other virtual machines took CPU time from this computer since this thread's last call."""
+    taken_percent = getattr(psutil.cpu_times_percent(), "steal", 0.0)  # only Linux reports it
+    return {CPU_TIME: CPU_TIME_TAKEN if taken_percent >= CPU_TAKEN_MIN_PERCENT else "available"}
+
+
+class WallClock:
+    """The offset of the wall clock: a drill uses the monotonic clock, but other machines' logs do not."""
+
+    def __init__(self, clock_s: Callable[[], float]) -> None:
+        self._clock_s = clock_s
+        self.offset_s = clock_s() - time.monotonic()
+
+    def record_step(self, event_writer: EventWriter) -> None:
+        """Record a step of the wall clock since the last call, if there was one."""
+        now_s = time.monotonic()
+        offset_s = self._clock_s() - now_s
+        if abs(step_s := offset_s - self.offset_s) > CLOCK_STEP_S:
+            event_writer.record(StateChange(subject="clock", state=f"stepped by {step_s:+.1f} s", at_s=now_s))
+            self.offset_s = offset_s
+
+
+@dataclass
+class SafetyMonitor:
+    """Checks the guards of a drill in threads of its own. It only reports; the drill undoes its faults.
+
+    `recorders` are the recording processes, by what they record. `faulty_since_s` returns when the drill injected its
+    first fault, or None while no fault is waiting to be undone.
+    """
+
+    target: TargetState
+    event_writer: EventWriter
+    recorders: Mapping[str, RecorderProcess]
+    healer: "subprocess.Popen[str]"
+    probes: Tail
+    clock: WallClock
+    faulty_since_s: Callable[[], float | None]
+    _unsafe: threading.Event = field(default_factory=threading.Event, init=False)
+    _finished: threading.Event = field(default_factory=threading.Event, init=False)
+    _reason: str = field(default="", init=False)
+    _states: dict[str, str] = field(default_factory=dict, init=False)
+    _failed_checks: int = field(default=0, init=False)
+
+    def __post_init__(self) -> None:
+        self._permitted = self.target.session.environment.chaos
+        self._downtime = DowntimeTracker(VISITORS)
+        self._suspended_at_start_s = get_suspended_s()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Run all checks. On exit, it tells the recorders to stop, and only then waits for the last check."""
+        checks: tuple[tuple[float, Callable[[], None]], ...] = (
+            (VISITORS_CHECK_INTERVAL_S, self._check_this_computer),
+            (VISITORS_CHECK_INTERVAL_S, self._check_visitors),
+            (CHECK_INTERVAL_S, self._check_machines),
+            (CHECK_INTERVAL_S, lambda: self._record(self.target.states())),
+            # Each reading is about the time since the one before it.
+            (CHECK_INTERVAL_S, lambda: self._record(read_cpu_state(), time.monotonic() - CHECK_INTERVAL_S)),
+            (ROLES_CHECK_INTERVAL_S, lambda: self._record(self.target.announcer_and_leader())),
+        )
+        threads = [background.start(partial(self._repeat, *check)) for check in checks]
+        try:
+            yield
+        finally:
+            self._finished.set()
+            for recorder in self.recorders.values():
+                recorder.request_stop()
+            wait(threads, THREAD_EXIT_TIMEOUT_S)
+
+    def wait(self, seconds: float = 0.0) -> None:
+        """Wait; raises DrillStopped as soon as the drill must stop."""
+        if self._unsafe.wait(max(0.0, seconds)):
+            raise DrillStopped(self._reason)
+
+    def _repeat(self, interval_s: float, check: Callable[[], None]) -> None:
+        try:
+            while not self._finished.wait(interval_s):
+                check()
+        except Exception as error:  # noqa: BLE001 - without this check the drill is not safe
+            self._stop_drill(f"monitoring the target failed: {type(error).__name__}: {error}")
+
+    def _stop_drill(self, why: str) -> None:
+        self._reason = self._reason or why
+        self._unsafe.set()
+
+    def _record(self, states: Mapping[str, str], at_s: float | None = None) -> None:
+        """Record the states that have changed."""
+        for name, state in states.items():
+            if self._states.get(name) != state:
+                self._states[name] = state
+                self.event_writer.record(StateChange(subject=name, state=state, at_s=at_s or time.monotonic()))
+
+    def _check_this_computer(self) -> None:
+        self.clock.record_step(self.event_writer)
+        if (suspended_s := get_suspended_s() - self._suspended_at_start_s) > CLOCK_STEP_S:
+            self._stop_drill(f"this computer slept for {suspended_s:.0f} s, so faults lasted longer than planned")
+        for recorded, recorder in self.recorders.items():
+            if (code := recorder.process.poll()) is not None and not self._finished.is_set():
+                self._stop_drill(
+                    f"the recorder of {recorded} has exited (exit code {code}), so the record is incomplete"
+                )
+        if (code := self.healer.poll()) is not None:
+            self._stop_drill(f"the healer has exited (exit code {code}), so the faults would stay if this process died")
+
+    def _check_machines(self) -> None:
+        try:
+            down = self.target.list_machines_down()
+        except UNREACHABLE_ERRORS as error:
+            self._failed_checks += 1
+            if self._failed_checks == FAILED_CHECKS_MAX:
+                self._stop_drill(f"the hypervisor no longer reports which machines are down: {type(error).__name__}")
+            return
+        self._failed_checks = 0
+        if len(down) > self._permitted.machines_down_max:
+            self._stop_drill(f"more machines are down than chaos.machines_down_max allows (down: {', '.join(down)})")
+
+    def _check_visitors(self) -> None:
+        self._downtime.read(self.probes.read())
+        if (since_s := self.faulty_since_s()) is None:
+            return  # stopping would not bring the site back any sooner
+        service, down_s = self._downtime.longest(since_s)
+        if down_s > self._permitted.stop_after_s:
+            # No failure by itself: the services' time limits say how long they may be down.
+            self._stop_drill(
+                f"visitors had been without the site ({name_service(service)}) for {down_s:.0f} s: "
+                "chaos.stop_after_s allows no more"
+            )

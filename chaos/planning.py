@@ -1,0 +1,188 @@
+"""Plans a drill: which machines each round hits, and whether the environment permits that. Changes nothing."""
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain, cycle, islice
+
+from certificate.impact import MOMENTARY
+from chaos.drills import DRILLS, VISITORS, BudgetContext, Drill, FaultStep
+from chaos.faults.journal import PendingHeal
+from chaos.faults.kinds import FaultKind, FaultTarget, get_kind
+from chaos.faults.selection import RoleSnapshot, TargetUnavailable, select_machines
+from chaos.timers import Timers
+from common.verdict import NotTested
+from environments.model import Environment, Machine
+from environments.roles import Role
+from provisioning.session import Session
+
+# Seconds after the planned end of a fault injected over SSH: if it is still there, a timer on the machine undoes it.
+EXPIRES_AFTER_S = 60.0
+INJECTION_S = 10.0  # by so much a hypervisor that stops many machines may prolong a fault
+
+
+class DrillNotStarted(Exception):
+    """A drill cannot start; the message says why, and what to change."""
+
+
+@dataclass(frozen=True)
+class PlannedFault:
+    """A step of a drill, and the machines that it targets."""
+
+    step: FaultStep
+    kind: FaultKind
+    targets: tuple[FaultTarget, ...]
+
+    @property
+    def affected_machines(self) -> tuple[Machine, ...]:
+        """All machines that are changed: the targets, and those that they are cut off from."""
+        affected = [machine for target in self.targets for machine in self.kind.affected_machines(target)]
+        return tuple(dict.fromkeys((*self.machines, *affected)))
+
+    @property
+    def machines(self) -> tuple[Machine, ...]:
+        """The targeted machines."""
+        return tuple(target.machine for target in self.targets)
+
+    @property
+    def end_s(self) -> float:
+        """Seconds from the start of its round until it is undone."""
+        return self.step.after_s + self.step.hold_s
+
+    @property
+    def pending_heals(self) -> list[PendingHeal]:
+        """What must be undone afterwards."""
+        return [
+            PendingHeal(self.kind.name, machine.vmid)
+            for target in self.targets
+            for machine in self.kind.affected_machines(target)
+        ]
+
+
+def select_targets(drill: Drill, roles: RoleSnapshot, seed: int, round_number: int = 0) -> tuple[PlannedFault, ...]:
+    """Select the machines for each step of a drill; raises TargetUnavailable, NoSuchTarget and NoSuchFault."""
+    faults = []
+    for step in drill.steps:
+        machines = select_machines(step.selector, roles, seed, step.count, round_number)
+        peers = (
+            tuple(m for m in select_machines(step.peers, roles, seed, -1) if m not in machines) if step.peers else ()
+        )
+        if step.peers and not peers:
+            raise TargetUnavailable(
+                f"{machines[0].name} is the only “{step.peers}”: there is no machine to cut it off from"
+            )
+        expires_s = step.hold_s + EXPIRES_AFTER_S
+        faults.append(
+            PlannedFault(
+                step, get_kind(step.fault), tuple(FaultTarget(machine, peers, expires_s) for machine in machines)
+            )
+        )
+    return tuple(faults)
+
+
+def count_machines_down(faults: Sequence[PlannedFault]) -> int:
+    """The largest number of machines that are down at the same time."""
+
+    def count_at(at_s: float) -> int:
+        return sum(len(f.targets) for f in faults if f.kind.takes_down and f.step.after_s <= at_s < f.end_s)
+
+    return max((count_at(fault.step.after_s) for fault in faults), default=0)
+
+
+def plan_rounds(session: Session, drill: Drill, roles: RoleSnapshot, seed: int) -> Sequence[Sequence[PlannedFault]]:
+    """What each round of a drill does to which machines; raises NotTested if that is impossible or not permitted.
+
+    A drill with 0 rounds has one for each machine.
+    """
+    try:
+        rounds = [select_targets(drill, roles, seed, number) for number in range(drill.rounds or len(roles.machines))]
+    except TargetUnavailable as error:
+        raise NotTested(str(error)) from error
+    for fault in chain.from_iterable(rounds):
+        for machine in fault.affected_machines:
+            if reason := fault.kind.unsupported_reason(session, machine):
+                raise NotTested(f"{fault.kind.name} of {machine.name}: {reason}")
+    down, down_max = max(map(count_machines_down, rounds)), session.environment.chaos.machines_down_max
+    if down > down_max:
+        raise NotTested(
+            f"it takes down {down} machines at once, and chaos.machines_down_max is {down_max}; that excludes "
+            f"{', '.join(list_excluded_drills(down_max, roles))}. To permit them, raise it in the environment file"
+        )
+    return rounds
+
+
+def list_excluded_drills(down_max: int, roles: RoleSnapshot) -> list[str]:
+    """The drills that take down more than `down_max` machines at the same time."""
+    names = []
+    for drill in DRILLS.values():
+        with suppress(TargetUnavailable):
+            if count_machines_down(select_targets(drill, roles, 0)) > down_max:
+                names.append(drill.name)
+    return names
+
+
+def describe_plan(environment: Environment, rounds: Sequence[Sequence[PlannedFault]]) -> list[str]:
+    """Which machines a drill will hit and for how long, one line each."""
+    lines = [f"This drill breaks machines of {environment.name} on purpose:"]
+    for number, faults in enumerate(rounds):
+        for fault in faults:
+            name, step = fault.kind.name, fault.step
+            peers = dict.fromkeys(peer.name for target in fault.targets for peer in target.peers)
+            lines.append(
+                f"  {'then ' if number else ''}{name}: {', '.join(machine.name for machine in fault.machines)}"
+                + (f" from {', '.join(peers)}" if peers else "")
+                + ("" if name.endswith(MOMENTARY) else f", for {step.hold_s:g} s")
+                + (f", {step.after_s:g} s after the start" if step.after_s else "")
+            )
+    stop_s = environment.chaos.stop_after_s
+    lines.append(f"It stops early when visitors have been without the site for {stop_s:g} s (chaos.stop_after_s).")
+    return lines
+
+
+def list_targets(rounds: Sequence[Sequence[PlannedFault]]) -> tuple[Machine, ...]:
+    """The machines that any round hits, in the order of the rounds."""
+    return tuple(dict.fromkeys(machine for fault in chain.from_iterable(rounds) for machine in fault.machines))
+
+
+@dataclass(frozen=True)
+class DrillGap:
+    """Why a drill cannot show a result on an environment; `line` of its file changes that, or is empty if none does."""
+
+    drill: str
+    reason: str
+    line: str = ""
+
+
+def forecast_gaps(environment: Environment) -> list[DrillGap]:
+    """The core drills that the environment's file prevents, if drills are allowed; needs no target."""
+    roles, chaos = _assume_roles(environment), environment.chaos
+    gaps = []
+    for drill in (drill for drill in DRILLS.values() if drill.core):
+        try:
+            faults = select_targets(drill, roles, 0)
+        except TargetUnavailable as error:
+            gaps.append(DrillGap(drill.name, str(error)))
+            continue
+        if (down := count_machines_down(faults)) > chaos.machines_down_max:
+            reason = f"it takes down {down} machine{'s' * (down > 1)} at once"
+            gaps.append(DrillGap(drill.name, reason, f"machines_down_max = {down}"))
+        budgets = drill.budgets(BudgetContext(Timers(), roles, list_targets([faults]), drill.hold_s))
+        down_s = max(budgets[service].during_fault_s for service in VISITORS if service in budgets)
+        if down_s and down_s + INJECTION_S > chaos.stop_after_s:
+            reason = f"the site is down for the {down_s:g} s that its fault lasts"
+            gaps.append(DrillGap(drill.name, reason, f"stop_after_s = {down_s + INJECTION_S:g}"))
+    return gaps
+
+
+def _assume_roles(environment: Environment) -> RoleSnapshot:
+    """The roles of a healthy target on which the first machine of each role has that role's virtual address."""
+    first = environment.first_control_plane.name
+    workers = [machine.name for machine in environment.with_role(Role.WORKER)]
+    return RoleSnapshot(
+        environment.machines,
+        endpoint=first,
+        holders={role: environment.with_role(role)[0].name for role in environment.virtual_addresses},
+        announcer=first,
+        replicas=Counter(islice(cycle(workers), environment.wordpress.replicas)),
+    )
