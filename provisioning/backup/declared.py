@@ -7,6 +7,7 @@ from datetime import timedelta
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
+from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time
 from provisioning.backup.rebuild import RESTORE_TIMEOUT_S
 from provisioning.backup.restore import LATE_MAX, PERIODS
 from provisioning.backup.settings import (
@@ -18,7 +19,9 @@ from provisioning.backup.settings import (
     find_different_files,
     write_files,
 )
-from provisioning.clients.ssh import Shell
+from provisioning.clients.ssh import CommandResult, Shell
+
+RESPONSE_TIMEOUT_S = 120
 
 
 @dataclass(frozen=True)
@@ -70,19 +73,32 @@ class BackupsDeclared:
         if RESTIC in find_different_files(shell, machine, files):
             shell.check(machine, f"rm -f {DONE}")
         write_files(shell, machine, files)
-        # Without a lock: another target may be deleting old backups, or a power cut has left the lock of that.
-        create = f"{RESTIC} cat config --no-lock > /dev/null 2>&1 || {{ {RESTIC} init && rm -f {DONE}; }}"
-        result = shell.run(machine, create, timeout_s=120)
-        if result.exit_code:
-            raise ActionFailed(
-                f"the backup repository {self.backup.repository} cannot be used; check backup.repository, "
-                "backup.password and backup.variables",
-                machine=machine.name,
-                output=result.stderr,
-            )
+        self._create_repository()
         shell.check(machine, f"systemctl daemon-reload && systemctl enable -q --now {UNIT}.timer")
         print_log = f"{{ journalctl -u {UNIT} -n 20 --no-pager -o cat >&2; exit 1; }}"
-        shell.check(machine, f"{self._is_recent} || systemctl start {UNIT} || {print_log}", timeout_s=RESTORE_TIMEOUT_S)
+        start = f"{self._is_recent} || systemctl start {UNIT} || {print_log}"
+        try:
+            shell.check(machine, start, timeout_s=RESTORE_TIMEOUT_S)
+        except ActionFailed as error:
+            error.output = hide_secrets(error.output, self.backup)
+            raise
+
+    def _create_repository(self) -> None:
+        """Create the repository only if its server says that there is none; raises ActionFailed.
+
+        After another error, `restic init` can replace the key of a repository that exists.
+        """
+        # Without a lock: another target may be deleting old backups, or a power cut has left the lock of that.
+        result = self._run_restic("cat config --no-lock")
+        if result.exit_code and find_cause(result.stderr) is Cause.ABSENT:
+            self.shell.check(self.machine, f"rm -f {DONE}")
+            result = self._run_restic("init")
+        if result.exit_code:
+            raise ActionFailed(explain_restic_error(self.backup, result.stderr), machine=self.machine.name)
+
+    def _run_restic(self, arguments: str) -> CommandResult:
+        script = limit_time(f"{RESTIC} {arguments} > /dev/null", RESPONSE_TIMEOUT_S)
+        return self.shell.run(self.machine, script, timeout_s=RESPONSE_TIMEOUT_S + 30)
 
 
 @dataclass(frozen=True)

@@ -4,6 +4,7 @@ A `Run` runs a shell script where restic is: on that machine, on the file server
 """
 
 import json
+import logging
 import re
 import shlex
 from collections.abc import Callable
@@ -12,9 +13,11 @@ from datetime import UTC, datetime, timedelta
 
 from environments.model import Backup, Environment, Period
 from provisioning.action import ActionFailed
+from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time, list_messages
 from provisioning.backup.settings import DUMP, RESTIC
 from provisioning.clients.ssh import CommandResult
 
+LOG = logging.getLogger(__name__)
 Run = Callable[[str], CommandResult]
 
 # The time between two backups.
@@ -30,6 +33,10 @@ APART_MAX = timedelta(hours=1)
 FOLDER = "/srv/haproof-restored"
 SOCKET = "/run/mysqld/haproof.sock"
 COMPLETED = re.compile(r"^-- Dump completed on (\d{4}-\d\d-\d\d +\d+:\d\d:\d\d)$")
+# restic prints this, and succeeds, if it cannot read the list of backups or one of its entries.
+UNLISTED = re.compile(r"(could not|failed to) load snapshot|^Ignoring ", re.MULTILINE)
+FILE_ERROR = re.compile(r"^ignoring error for .*?: (?:.*permission denied$)?", re.MULTILINE)
+LIST_TIMEOUT_S = 280
 NEWEST = 10  # pages, and as many uploads, that `create_open_script` opens
 
 
@@ -50,20 +57,10 @@ class Snapshot:
         return f"the backup of {self.time:%Y-%m-%d %H:%M} UTC"
 
 
-def explain_restic_error(backup: Backup, output: str) -> str:
-    """What restic's error message means for the owner of the backups."""
-    last_line = (output.strip().splitlines() or ["no message"])[-1]
-    if "wrong password or no key found" in output:
-        return f"the backups in {backup.repository} have another password than backup.password"
-    if re.search(r"Is there a repository at|does not exist|unable to open config file", output):
-        return f"there are no backups in {backup.repository}: {last_line}"
-    return f"the backups in {backup.repository} cannot be read: {last_line}"
-
-
 def list_backups(run: Run, backup: Backup, restic: str = RESTIC) -> list[Snapshot]:
     """The backups of all targets in the repository, the newest first; raises BackupDamaged."""
     # Without a lock: a target that was lost in the middle of a backup has left its own.
-    result = run(f"{restic} snapshots --json --no-lock --tag haproof")
+    result = run(limit_time(f"{restic} snapshots --json --no-lock --tag haproof", LIST_TIMEOUT_S))
     if result.exit_code:
         raise BackupDamaged(explain_restic_error(backup, result.stderr))
     found = [
@@ -75,6 +72,11 @@ def list_backups(run: Run, backup: Backup, restic: str = RESTIC) -> list[Snapsho
         )
         for row in json.loads(result.stdout) or []
     ]
+    if UNLISTED.search(result.stderr):
+        # One damaged entry must not keep the owner from the other backups.
+        if not found or find_cause(result.stderr) is not Cause.UNKNOWN:
+            raise BackupDamaged(explain_restic_error(backup, result.stderr))
+        LOG.warning("some of %s", explain_restic_error(backup, result.stderr))
     return sorted(found, key=lambda snapshot: snapshot.time, reverse=True)
 
 
@@ -95,9 +97,17 @@ def restore_files(run: Run, snapshot: Snapshot, folder: str = FOLDER) -> None:
     Raises BackupDamaged if one cannot be read, if the copy of the database is cut off, or if it was made more than
     APART_MAX before or after the backup of the files.
     """
-    result = run(f"rm -rf {folder} && {RESTIC} restore {snapshot.id} --target {folder}")
+    restore = f"rm -rf {folder} && {RESTIC} restore {snapshot.id} --target {folder}"
+    result = run(restore)
+    if result.exit_code and find_cause(result.stderr) is Cause.LOCKED:
+        # The lock may be that of a lost machine. restic verifies all that it reads, with or without a lock.
+        result = run(f"{restore} --no-lock")
     if result.exit_code:
-        lines = [line for line in result.stderr.splitlines() if line.strip()]
+        # The names of the site's files are no cause, and neither are errors of the disk that they are written to.
+        messages = FILE_ERROR.sub("", result.stderr)
+        if find_cause(messages) is not Cause.UNKNOWN:
+            raise BackupDamaged(f"{snapshot} was not restored: {explain_restic_error(None, messages)}")
+        lines = list_messages(hide_secrets(result.stderr))
         raise BackupDamaged(f"{snapshot} is incomplete: {lines[0] if lines else 'restic failed'}")
     completed = COMPLETED.match(run(f"tail -n 1 {folder}{DUMP}").stdout.strip())
     if not completed:

@@ -41,11 +41,29 @@ def create_ssh_files(backup: Backup, folder: str) -> dict[str, str]:
     }
 
 
-def create_access_files(backup: Backup) -> dict[str, str]:
-    """The files with which a machine reaches the repository, by path. They contain secrets."""
+def create_restic_command(identity: str) -> list[str]:
+    """The lines of a script that run restic under a host name that ends with `identity`.
+
+    restic takes a lock for stale if it has this host's name and an unknown process id (`Stale` in its lock.go), and the
+    file servers of two targets often have the same name. `--host` does not change the name in locks.
+    """
+    rename = f'hostname "$(hostname | cut -c -40)-{identity}" && exec restic "$@"'
+    return [
+        "# Under a host name of its own: else it would remove the locks of running backups of other targets.",
+        "unshare --uts true 2> /dev/null && unprivileged= || unprivileged=--map-root-user",
+        f'exec unshare $unprivileged --uts sh -c {shlex.quote(rename)} restic "$@"',
+    ]
+
+
+def create_access_files(backup: Backup, identity: str = "") -> dict[str, str]:
+    """The files with which a machine reaches the repository, by path. They contain secrets.
+
+    `identity` is the id of the machine's target. A machine that only reads backups needs none.
+    """
     variables = {**create_variables(backup), "RESTIC_CACHE_DIR": "/var/cache/haproof-backup"}
     lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
-    script = ["#!/bin/sh", "# Written by haproof.", *lines, f"PATH={SSH_FOLDER}:$PATH", 'exec restic "$@"', ""]
+    command = create_restic_command(identity or "reader")
+    script = ["#!/bin/sh", "# Written by haproof.", *lines, f"PATH={SSH_FOLDER}:$PATH", *command, ""]
     return {RESTIC: "\n".join(script), **create_ssh_files(backup, SSH_FOLDER)}
 
 
@@ -68,7 +86,7 @@ def create_backup_files(environment: Environment, backup: Backup) -> dict[str, s
     )
     units = "/etc/systemd/system"
     return {
-        **create_access_files(backup),
+        **create_access_files(backup, environment.identity),
         f"{FOLDER}/my.cnf": account,
         f"{FOLDER}/backup": script,
         f"{units}/{UNIT}.service": render("haproof-backup.service.j2", script=f"{FOLDER}/backup"),

@@ -52,6 +52,7 @@ from provisioning.backup.restore import (
 from provisioning.clients.ssh import CommandResult
 from provisioning.nodes.texts import render
 from tests.support.memory_target import BuildKilled, FakeShell, MemoryTarget, SavedSite, build
+from tests.support.restic import create_repository
 
 pytestmark = pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")
 HOST = "0123456789ab"
@@ -137,7 +138,7 @@ def machine(tmp_path: Path) -> Iterator[BackupMachine]:
 @pytest.fixture
 def backed_up(machine: BackupMachine) -> BackupMachine:
     """A machine with one backup."""
-    assert machine.run(f"{settings.RESTIC} init").exit_code == 0
+    create_repository(machine.folder / "store", "correct horse")
     machine.back_up()
     return machine
 
