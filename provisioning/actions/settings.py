@@ -1,6 +1,7 @@
 """Applies edits of the site's title and administrator, which WordPress's installer sets only once."""
 
 import html
+import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -30,6 +31,15 @@ def password_digest(password: str, salt: str = "") -> str:
         for place in range(len(group) + 1)
     )
     return f"$P${ALPHABET[ROUNDS_LOG2]}{salt}{text}"
+
+
+def escape_password(password: str) -> str:
+    """The text that WordPress hashes for a typed password.
+
+    It applies PHP's `addslashes` to each field of a form (`wp_magic_quotes`), and `wp_signon` does not undo that for
+    the password. `wp_authenticate` then applies `trim`.
+    """
+    return re.sub(r"""['"\\]""", r"\\\g<0>", password).replace("\0", "\\0").strip(" \t\n\r\v")
 
 
 @dataclass(frozen=True)
@@ -70,9 +80,18 @@ class SiteSettings:
             )
             yield "set the administrator's e-mail address", statement
         if not self._admitted(login):
-            digest = quote_sql(password_digest(site.admin_password.reveal()))
-            statement = f"UPDATE {schema}.wp_users SET user_pass = {digest} WHERE user_login = {user};\n"
-            yield f"set the password of the administrator {site.admin_user}", statement
+            digest = password_digest(escape_password(site.admin_password.reveal()))
+            yield self._password_line, self._set_digest(digest)
+
+    @property
+    def _password_line(self) -> str:
+        return f"set the password of the administrator {self.environment.wordpress.admin_user}"
+
+    def _set_digest(self, digest: str) -> str:
+        """The SQL that gives the administrator this password hash."""
+        site = self.environment.wordpress
+        user = quote_sql(site.admin_user)
+        return f"UPDATE `{site.database}`.wp_users SET user_pass = {quote_sql(digest)} WHERE user_login = {user};\n"
 
     def _admitted(self, login: str) -> bool:
         """Whether a user can log in with the administrator's declared password; raises RequestException."""
@@ -97,15 +116,28 @@ class SiteSettings:
         """Apply the pending changes.
 
         Raises ActionFailed if another user has the administrator's new name, or if the administrator cannot log in
-        afterwards.
+        afterwards; then the administrator keeps the former password.
         """
         self._check_new_name()
-        self.database.query("".join(statement for _, statement in self._changes()))
-        user = self.environment.wordpress.admin_user
-        if not self._admitted(user):
+        site, changes = self.environment.wordpress, dict(self._changes())
+        set_password = changes.pop(self._password_line, "")
+        if changes:
+            self.database.query("".join(changes.values()))
+        former = []
+        if set_password:
+            select = f"SELECT user_pass FROM `{site.database}`.wp_users WHERE user_login = {quote_sql(site.admin_user)}"
+            former = self.database.query(select)
+            self.database.query(set_password)
+        admitted = False
+        try:
+            admitted = self._admitted(site.admin_user)
+        finally:
+            if former and not admitted:
+                self.database.query(self._set_digest(former[0][0]))
+        if not admitted:
             raise ActionFailed(
-                f"{user} cannot log in to WordPress with the declared password: check that this user exists, "
-                "and that no plugin blocks the login"
+                f"{site.admin_user} cannot log in to WordPress with the declared password, and the former password "
+                "is kept: check that this user exists, and that no plugin blocks the login"
             )
 
     def _check_new_name(self) -> None:
