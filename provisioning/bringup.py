@@ -22,6 +22,7 @@ from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, Nodes
 from provisioning.actions.kubelet import KubeletsConfigured
 from provisioning.actions.machines import MachineContext, TemplateMade, list_creation_actions
 from provisioning.actions.ndb import NdbCluster, NdbStarted
+from provisioning.actions.package_keys import PackageKeysChecked
 from provisioning.actions.preparation import FormerAddressRemoved, NodesPrepared
 from provisioning.actions.restarts import MachinesRestarted
 from provisioning.actions.retired import MachinesRemoved
@@ -91,6 +92,7 @@ def create_actions(
     return [
         HypervisorFit(machines),
         EditsChecked(survey, "file compared with the target", remarks=True),
+        PackageKeysChecked(prepared),
         TemplateMade(machines),
         *list_creation_actions(machines),
         # Again: a build has started all machines by now, so that it can also read their disks.

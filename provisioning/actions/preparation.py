@@ -21,6 +21,7 @@ import requests
 from environments.model import AptSource, Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
+from provisioning.actions.guest_agent import wait_for_agent
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.clients.ssh import Shell
 from provisioning.nodes.job import (
@@ -35,7 +36,7 @@ from provisioning.nodes.job import (
     PreparationResult,
     VirtualAddressJob,
 )
-from provisioning.nodes.texts import digest, ndb_config
+from provisioning.nodes.texts import START_GUEST_AGENT, digest, ndb_config
 from provisioning.target.disks import parse_disks
 from provisioning.target.state import State
 from provisioning.target.survey import NDB_ROLES, Survey
@@ -103,13 +104,33 @@ class NodesPrepared:
 
     def apply(self) -> None:
         """Prepare all machines in parallel; raises ActionFailed for the first one that failed."""
-        self._run(self.machines, apply=True)
+        result = self._run(self.machines, apply=True)
+        for machine in self.machines:
+            if (node := result.nodes.get(machine.name)) and START_GUEST_AGENT in node.changes:
+                wait_for_agent(self.survey.hypervisor, self.shell, machine)
+
+    @cached_property
+    def _sources(self) -> dict[str, AptSourceJob]:
+        environment = self.environment
+        sections = {
+            "kubernetes": environment.kubernetes,
+            "mysql": environment.ndb,
+            "helm": environment.helm,
+            "cloudflared": environment.edge,
+        }
+        state = self.shell.state
+        return {name: apt_source(name, section.packages, state) for name, section in sections.items() if section}
+
+    @property
+    def package_keys(self) -> dict[str, str]:
+        """The armored key of each apt source, by its name. Downloads them once; raises ActionFailed."""
+        return {name: source.key for name, source in self._sources.items()}
 
     @cached_property
     def _kubernetes(self) -> KubernetesJob:
         kubernetes = self.environment.kubernetes
         return KubernetesJob(
-            source=apt_source("kubernetes", kubernetes.packages, self.shell.state),
+            source=self._sources["kubernetes"],
             registry_mirror=str(kubernetes.registry_mirror) if kubernetes.registry_mirror else None,
             removes_mirror=not kubernetes.registry_mirror and bool(self.survey.recorded("registry mirror")),
             sysctls=dict(kubernetes.sysctls),
@@ -120,7 +141,7 @@ class NodesPrepared:
         ndb = self.environment.ndb
         management, data, sql = ndb_members(self.environment, self.survey.node_ids())
         return NdbJob(
-            source=apt_source("mysql", ndb.packages, self.shell.state),
+            source=self._sources["mysql"],
             replicas=ndb.replicas,
             data_memory_mib=ndb.data_memory_mib,
             heartbeat_interval_ms=ndb.heartbeat_interval_ms,
@@ -138,15 +159,10 @@ class NodesPrepared:
         if helm is None:
             return None
         return HelmJob(
-            source=apt_source("helm", helm.packages, self.shell.state),
+            source=self._sources["helm"],
             machine=self.environment.first_control_plane.name,
             repositories={name: str(url).rstrip("/") for name, url in helm.repositories.items()},
         )
-
-    @cached_property
-    def _tunnel(self) -> AptSourceJob | None:
-        edge = self.environment.edge
-        return apt_source("cloudflared", edge.packages, self.shell.state) if edge else None
 
     def _disks(self, machine: Machine) -> dict[str, str]:
         """The key of each declared disk that the machine has, by directory."""
@@ -165,7 +181,7 @@ class NodesPrepared:
             kubernetes=self._kubernetes,
             ndb=self._ndb,
             helm=self._helm,
-            tunnel=self._tunnel,
+            tunnel=self._sources.get("cloudflared"),
             nfs=nfs_job(self.environment, leaving),
             virtual_addresses=virtual_address_jobs(self.environment, leaving, former),
         )

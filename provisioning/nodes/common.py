@@ -9,7 +9,14 @@ from pyinfra.operations import apt, files, server, systemd
 from environments.roles import ROLES
 from provisioning.nodes import facts
 from provisioning.nodes.job import AptSourceJob, NodeJob
-from provisioning.nodes.texts import DISK_DEVICE, MOUNT_DISKS, render
+from provisioning.nodes.texts import (
+    DISK_DEVICE,
+    GUEST_AGENT,
+    MOUNT_DISKS,
+    START_GUEST_AGENT,
+    UPDATE_PACKAGE_LIST,
+    render,
+)
 
 # After a killed run, its apt may still run on the machine and keep the lock.
 RETRIES = {"_retries": 6, "_retry_delay": 10}
@@ -94,13 +101,15 @@ def write_hosts(node: NodeJob) -> None:
 
 
 def tools() -> None:
-    """Install what drills need, and on virtual machines the guest agent for a clean shutdown.
+    """Install what drills need, and on virtual machines the guest agent for backups and a clean shutdown.
 
     Drills inject network faults with nftables. With arping they find the machine that has a virtual address.
     """
     install_packages("install tools for drills", ["iputils-arping", "nftables"])
     if host.get_fact(facts.HasAgentPort):
-        install_packages("install the guest agent", ["qemu-guest-agent"])
+        install_packages("install the guest agent", [GUEST_AGENT])
+        # The installation does not start it: its unit is static, and udev starts it at boot.
+        systemd.service(name=START_GUEST_AGENT, service=GUEST_AGENT, running=True)
 
 
 def install_packages(name: str, wanted: list[str], *, listed: bool = False) -> None:
@@ -123,7 +132,7 @@ def add_source(name: str, described: AptSourceJob, wanted: str) -> None:
     )
     if not host.get_fact(facts.AptListsHave, packages=[wanted]):
         server.shell(
-            name=f"update the package list of {name}",
+            name=UPDATE_PACKAGE_LIST.format(name),
             # Only of this source: other packages do not need newer lists.
             commands=[
                 f"apt-get update -o Dir::Etc::sourcelist=sources.list.d/{described.name}.list "

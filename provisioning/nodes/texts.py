@@ -12,6 +12,9 @@ from environments.roles import Role
 from provisioning.nodes.job import NdbJob, NdbMember
 
 SQL_PACKAGES = ["mysql-cluster-community-server", "mysql-cluster-community-client"]
+GUEST_AGENT = "qemu-guest-agent"  # the package, and its unit
+# Names of operations that the runner looks for in a plan.
+START_GUEST_AGENT, UPDATE_PACKAGE_LIST = "start the guest agent", "update the package list of {}"
 MOUNT_DISKS = "/usr/local/sbin/haproof-disks"  # the script that mounts data disks
 # udev's name of a disk, without the disk's key (60-persistent-storage.rules); the same on Proxmox VE 8 and 9.
 DISK_DEVICE = "/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive-"

@@ -15,6 +15,7 @@ from provisioning.action import Action, ActionFailed
 from provisioning.actions.addons import WorkersLabelled
 from provisioning.actions.kubeadm import Kubeadm, NodesJoined
 from provisioning.actions.machines import MachineContext, is_responding, list_creation_actions
+from provisioning.actions.package_keys import PackageKeysChecked
 from provisioning.actions.preparation import NodesPrepared
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.clients.proxmox import ProxmoxClient, select_own_vms
@@ -57,10 +58,12 @@ def list_actions(target: Session, worker: Machine) -> tuple[Action, ...]:
     shell = Shell(environment, target.state)
     machines = MachineContext(environment, (worker,), target.hypervisor, shell)
     kubeadm, cluster = Kubeadm(environment, shell), Cluster(environment, shell)
+    # The file server only admits declared nodes.
+    prepared = NodesPrepared(Survey(environment, target.hypervisor, shell), (worker, *environment.with_role(Role.NFS)))
     return (
+        PackageKeysChecked(prepared),
         *list_creation_actions(machines),
-        # The file server only admits declared nodes.
-        NodesPrepared(Survey(environment, target.hypervisor, shell), (worker, *environment.with_role(Role.NFS))),
+        prepared,
         NodesJoined(kubeadm, Role.WORKER, "workers joined"),
         WorkersLabelled(cluster),
     )

@@ -9,6 +9,7 @@ import pytest
 from environments.load import find_environment, load_environment
 from environments.model import Environment, MachineBackups, Period
 from provisioning.action import ActionFailed
+from provisioning.actions.preparation import NodesPrepared
 from provisioning.backup.machines import (
     MachineBackupsDeclared,
     back_up,
@@ -17,6 +18,7 @@ from provisioning.backup.machines import (
     restore_isolated,
 )
 from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
+from provisioning.nodes.job import NodeResult, PreparationResult
 from provisioning.removal import _backup_job
 from steps.machine_backups import list_saved_vms
 from tests.support.lab_client import SECRET, LabClient
@@ -151,6 +153,23 @@ def test_backup_response_without_task_is_an_error(hypervisor: ProxmoxClient) -> 
         pytest.raises(HypervisorError, match="made no backup of VM 210: it is not on pve"),
     ):
         back_up(hypervisor, VMID, STORAGE)
+
+
+def test_started_guest_agent_must_respond(lab, environment, hypervisor, running_vmid, monkeypatch, caplog):
+    machine, shell = environment.machine("srvdbm-mgm01"), mock.Mock(**{"run.return_value.stdout": ""})
+    prepared = NodesPrepared(mock.Mock(hypervisor=hypervisor, shell=shell), (machine,))
+    result = PreparationResult(nodes={machine.name: NodeResult(changes=["start the guest agent"])})
+    monkeypatch.setattr(NodesPrepared, "_run", lambda *_, **__: result)
+    monkeypatch.setattr("provisioning.actions.guest_agent.TIMEOUT_S", 0)
+    prepared.apply()
+    assert "not checked" not in caplog.text
+    lab.driver.failures["execute"] = "no agent"
+    with pytest.raises(ActionFailed, match=r"does not respond to Proxmox VE.*agent is not running"):
+        prepared.apply()
+    assert "systemctl stop qemu-guest-agent" in shell.run.call_args.args[1]
+    monkeypatch.setattr(hypervisor, "permissions", lambda _: frozenset())
+    prepared.apply()
+    assert "was started, but not checked" in caplog.text
 
 
 def test_backup_without_file_system_freeze_is_reported(

@@ -287,6 +287,8 @@ def test_machines_have_packages_that_drills_need(monkeypatch: pytest.MonkeyPatch
         host.plan_operations(monkeypatch, lambda: common.prepare(job.nodes[0]))
         packages = [name for arguments in host.planned.values() for name in arguments.get("packages", [])]
         assert packages == ["iputils-arping", "nftables"] + ["qemu-guest-agent"] * has_agent_port
+        started = {"service": "qemu-guest-agent", "running": True} if has_agent_port else None
+        assert host.planned.get("start the guest agent") == started
 
 
 @pytest.mark.parametrize("role", [Role.NDB_MANAGEMENT, Role.NDB_DATA])

@@ -150,6 +150,7 @@ def test_every_action_is_listed_with_the_scenario_that_checks_it(
     without_scenario = {
         "template",
         "hypervisor checked",
+        "package keys checked",
         "file compared with the target",
         "file compared with the disks",
         "target recorded",

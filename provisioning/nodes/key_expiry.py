@@ -1,0 +1,105 @@
+"""Reads the expiry date of an OpenPGP public key (RFC 9580), also on a computer without GnuPG.
+
+It verifies no signature: apt does that on the machines.
+"""
+
+import base64
+import hashlib
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from math import inf
+
+BLOCK = re.compile(r"-----BEGIN PGP PUBLIC KEY BLOCK-----(.*?)-----END", re.DOTALL)
+BASE64_LINE = re.compile(r"^[A-Za-z0-9+/]+=*(?=\s*$)", re.MULTILINE)
+SIGNATURE, PRIMARY_KEY, SUBKEY = 2, 6, 14  # types of packets
+CREATED, LIFETIME, ISSUER, FLAGS, ISSUER_FINGERPRINT = 2, 9, 16, 27, 33  # types of a signature's subpackets
+SELF_SIGNATURES = frozenset({0x10, 0x11, 0x12, 0x13, 0x18, 0x1F})
+SIGNS_DATA = 0x02
+VERSION = 4  # of keys and signatures; the only one that apt in Debian 12 accepts
+
+
+@dataclass
+class KeyPart:
+    """A primary key or a subkey, as its newest self-signature describes it. Times are seconds since 1970."""
+
+    created: int
+    primary: "KeyPart | None"
+    signed: int = 0
+    lifetime_s: int = 0
+    signs: bool = True
+
+    @property
+    def expires(self) -> float:
+        """A subkey also expires with its primary key."""
+        own = self.created + self.lifetime_s if self.lifetime_s else inf
+        return min(own, self.primary.expires) if self.primary else own
+
+
+def read_expiry(armored: str) -> datetime | None:
+    """When the last key in the text that can sign expires; None if one never does, or if the text cannot be read."""
+    try:
+        packets = b"".join(base64.b64decode("".join(BASE64_LINE.findall(block))) for block in BLOCK.findall(armored))
+        expires = max((part.expires for part in _list_parts(packets) if part.signs), default=inf)
+    except (ValueError, IndexError):
+        return None
+    return None if expires == inf else datetime.fromtimestamp(expires, UTC)
+
+
+def _list_parts(packets: bytes) -> list[KeyPart]:
+    parts: list[KeyPart] = []
+    primary, key_id = None, b""
+    for kind, body in _split_packets(packets):
+        if kind == PRIMARY_KEY:
+            primary = KeyPart(int.from_bytes(body[1:5]), None)
+            key_id = hashlib.sha1(b"\x99" + len(body).to_bytes(2) + body, usedforsecurity=False).digest()[-8:]
+            parts.append(primary)
+        elif kind == SUBKEY:
+            parts.append(KeyPart(int.from_bytes(body[1:5]), primary))
+        elif kind == SIGNATURE and body[0] == VERSION and body[1] in SELF_SIGNATURES:
+            end = 6 + int.from_bytes(body[4:6])
+            signed = dict(_split_subpackets(body[6:end]))
+            fields = dict(_split_subpackets(body[end + 2 : end + 2 + int.from_bytes(body[end : end + 2])])) | signed
+            issuer = fields.get(ISSUER) or fields.get(ISSUER_FINGERPRINT, b"")[-8:]
+            part, time = parts[-1], int.from_bytes(signed.get(CREATED, b""))
+            # A signature directly on the key often only names who may revoke it.
+            if issuer == key_id and time >= part.signed and (body[1] != 0x1F or LIFETIME in signed):
+                part.signed, part.lifetime_s = time, int.from_bytes(signed.get(LIFETIME, b""))
+                part.signs = FLAGS not in signed or bool(signed[FLAGS][0] & SIGNS_DATA)
+    return parts
+
+
+def _split_packets(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Type and body of each packet, in the current format or in the legacy one (section 4.2)."""
+    start = 0
+    while start < len(data):
+        header = data[start]
+        if header & 0x40:
+            kind, (body, length) = header & 0x3F, _read_length(data, start + 1)
+        else:
+            kind, body = header >> 2 & 0xF, start + 1 + (1 << (header & 3))
+            length = int.from_bytes(data[start + 1 : body])
+        start = body + length
+        if not header & 0x80 or start > len(data):
+            raise ValueError("not an OpenPGP packet")
+        yield kind, data[body:start]
+
+
+def _split_subpackets(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Type and body of each subpacket of a signature (section 5.2.3.7)."""
+    start = 0
+    while start < len(data):
+        body, length = _read_length(data, start)
+        start = body + length
+        yield data[body] & 0x7F, data[body + 1 : start]
+
+
+def _read_length(data: bytes, start: int) -> tuple[int, int]:
+    """The position after a length of one, two or five bytes, and its value."""
+    first = data[start]
+    if first < 192:
+        return start + 1, first
+    if first < 255:
+        return start + 2, ((first - 192) << 8) + data[start + 1] + 192
+    return start + 5, int.from_bytes(data[start + 1 : start + 5])
