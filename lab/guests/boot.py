@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lab.daemon.cgroup import Cgroup, list_hierarchies, to_cpu_shares
 from lab.daemon.network import NAME_SERVER
-from lab.guests import cloudinit
+from lab.guests import agent_port, cloudinit
 from lab.guests.folder import GuestFolder
 from lab.pve.driver import GuestSpec, Nic
 
@@ -76,6 +76,7 @@ def render_setup_script(spec: GuestSpec, first_boot: bool, ca_certificate: str =
             "rm -f /var/lib/dbus/machine-id /etc/ssh/ssh_host_*",
         ]
     lines += cloudinit.render_script(spec, first_boot)
+    lines += agent_port.render_script()
     if spec.authorized_keys:
         keys = shlex.quote("\n".join(spec.authorized_keys) + "\n")
         lines += [
@@ -138,6 +139,8 @@ def render_lxc_config(
         # The name that udev gives the drive in a VM (60-persistent-storage.rules).
         name = f"dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive-{key}"
         lines.append(f"lxc.mount.entry = {device} {name} none bind,create=file 0 0")
+    if spec.agent:
+        lines.append(f"lxc.mount.entry = /dev/null {agent_port.PORT.lstrip('/')} none bind,create=file 0 0")
     memory_bytes = spec.memory_mib * 2**20
     quota_us = spec.cores * 100_000
     if unified:

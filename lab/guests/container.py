@@ -5,17 +5,19 @@ import os
 import shlex
 import shutil
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from ipaddress import IPv4Interface
 from pathlib import Path
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from lab.daemon import namespace, network
+from lab.guests import agent_port
 from lab.guests.base import BaseDriver, RunningGuest, driver_errors
 from lab.guests.boot import POWEROFF_SIGNAL, host_interface_name, render_lxc_config, render_setup_script
 from lab.guests.disk import sync_mounted
 from lab.guests.folder import GuestFolder
 from lab.guests.login import attach_command
+from lab.guests.virtual.monitor import Agent
 from lab.host_command import run
 from lab.paths import Paths
 from lab.pve.driver import DriverError, ExecResult, GuestSpec, Interface
@@ -97,6 +99,17 @@ class LxcDriver(BaseDriver):
             )
             for link in json.loads(listing)
         )
+
+    def ping_agent(self, vmid: int) -> None:
+        """Raise DriverError unless the guest runs an agent that responds."""
+        operation = "ping of its guest agent"
+        self._require_active(vmid, operation)
+        pid = self._find_pid(self._require_running(vmid, operation))
+        with (
+            driver_errors(vmid, operation),
+            closing(Agent(Path(f"/proc/{pid}/root{agent_port.SOCKET}"))) as agent,
+        ):
+            agent.call("guest-ping")
 
     # -- internals
 

@@ -14,7 +14,7 @@ from lab.guests.folder import GuestFolder
 from lab.guests.virtual import qemu
 from lab.guests.virtual.driver import QemuDriver
 from lab.paths import Paths
-from lab.pve.driver import Driver, DriverError, GuestSpec
+from lab.pve.driver import Driver, DriverError, ExecResult, GuestSpec, Interface
 
 ALL = "all"
 
@@ -66,6 +66,21 @@ class GuestDriver:
     def _find_driver(self, vmid: int) -> Driver:
         """The driver for the guest's root disk: only those of virtual machines have partitions."""
         return self._virtual_machines if self._folder(vmid).root_disk.is_partitioned else self._containers
+
+    def execute(self, vmid: int, argv: list[str]) -> ExecResult:
+        """Run a command in a guest whose agent responds."""
+        return self._find_driver_with_agent(vmid).execute(vmid, argv)
+
+    def interfaces(self, vmid: int) -> tuple[Interface, ...]:
+        """List the interfaces of a guest whose agent responds."""
+        return self._find_driver_with_agent(vmid).interfaces(vmid)
+
+    def _find_driver_with_agent(self, vmid: int) -> Driver:
+        """The host can enter a container without an agent. Proxmox VE cannot, and so the lab must not."""
+        driver = self._find_driver(vmid)
+        if driver is self._containers:
+            self._containers.ping_agent(vmid)
+        return driver
 
     def create_disk(self, vmid: int, image: Path) -> None:
         """Import a container's disk. The guest's name, which decides its kind, is only known at its first start."""

@@ -1,4 +1,4 @@
-"""Emulates QEMU's guest agent: the driver runs the commands inside the guests."""
+"""Emulates QEMU's guest agent: the driver runs the commands, but only while the real agent in the guest responds."""
 
 import shlex
 

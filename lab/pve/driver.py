@@ -37,8 +37,8 @@ class GuestSpec:
     `authorized_keys`; `password` is a hash. Without `nameservers`, the guest uses the hypervisor's. With `upgrade`,
     cloud-init upgrades the packages at the first boot.
 
-    Containers ignore the last three: the CPU model, whether there is a port for the guest agent, and the drive from
-    which cloud-init reads its configuration, such as `scsi1`.
+    With `agent`, the guest has a port for the guest agent. Containers ignore the CPU model, and the drive from which
+    cloud-init reads its configuration, such as `scsi1`.
     """
 
     vmid: int

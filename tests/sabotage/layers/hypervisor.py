@@ -185,6 +185,12 @@ MUTATIONS = (
         set_configuration(Role.NDB_MANAGEMENT, agent="0"),
     ),
     Mutation(
+        "guest-agent-stopped",
+        ("A machine boots from its backup", "Packages, files and services are as declared"),
+        r"agent configured but not running\?|start the guest agent",
+        run_on(select(Role.NDB_MANAGEMENT), "systemctl stop qemu-guest-agent", "systemctl start qemu-guest-agent"),
+    ),
+    Mutation(
         "switched-off",
         ("Every node is a running machine",),
         "found stopped",
