@@ -59,6 +59,7 @@ def pytest_cmdline_main(config: pytest.Config) -> int | None:
     # Not at the top: these modules import steps, and pytest only rewrites their assertions if it imports them first.
     from certificate.output.redaction import Redactor  # noqa: PLC0415
     from certificate.versions import read_software_version  # noqa: PLC0415
+    from steps.forecast import forecast_run, format_forecast  # noqa: PLC0415
 
     console, redactor = Console(record=True), Redactor()
     try:
@@ -67,6 +68,8 @@ def pytest_cmdline_main(config: pytest.Config) -> int | None:
         with session.locked("planning", writes=False):
             outcome = session.build(ProgressPrinter(console, plan=True), plan=True)
         code = print_build_result(console, outcome, plan=True)
+        forecast = format_forecast(forecast_run(session.environment, config.option.chaos))
+        console.print(f"\n{forecast}", highlight=False, markup=False, soft_wrap=True)
         last_line = f"Proxmox VE {session.hypervisor.version()}\n"
     except EXPECTED_ERRORS as error:
         sys.stderr.write(f"{error}\n")

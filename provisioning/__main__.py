@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
-from provisioning.report import ProgressPrinter, create_prompt, print_build_result
+from provisioning.report import ProgressPrinter, create_prompt, print_build_result, print_forecast
 from provisioning.session import EXPECTED_ERRORS, open_session
 
 
@@ -41,7 +41,10 @@ def main(
     except KeyboardInterrupt as error:
         console.print("stopped; run the same command again to continue", style="red")
         raise typer.Exit(130) from error
-    raise typer.Exit(print_build_result(console, result, plan=plan))
+    code = print_build_result(console, result, plan=plan)
+    if plan:
+        print_forecast(console, env)
+    raise typer.Exit(code)
 
 
 if __name__ == "__main__":

@@ -181,12 +181,18 @@ def check_disks(machine: Machine, output: str) -> list[str]:
     return failures
 
 
-@then("each of them has its declared disks, now and at the next boot")
-def each_has_its_disks(machines: tuple[Machine, ...], target: Session) -> None:
-    """Reads the mounts of the guests. Does not apply if no machine declares such a disk."""
+def select_machines_with_disks(machines: tuple[Machine, ...]) -> list[Machine]:
+    """Those that declare disks of their own for directories; raises NotApplicable if there is none."""
     declaring = [machine for machine in machines if machine.disks_gib]
     if not declaring:
         raise NotApplicable("the environment declares no disks for logs or databases (machines.disks_gib)")
+    return declaring
+
+
+@then("each of them has its declared disks, now and at the next boot")
+def each_has_its_disks(machines: tuple[Machine, ...], target: Session) -> None:
+    """Reads the mounts of the guests. Does not apply if no machine declares such a disk."""
+    declaring = select_machines_with_disks(machines)
     failures: dict[str, list[str]] = {}
 
     def read(machine: Machine) -> None:

@@ -3,6 +3,7 @@
 import secrets
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address
+from itertools import chain
 
 import pytest
 from pytest_bdd import then, when
@@ -27,15 +28,23 @@ from steps.cluster.cluster import each_takes_pods, list_unready_nodes
 READY_TIMEOUT_S = 120
 
 
-def find_free_address(environment: Environment, network: str) -> IPv4Address:
-    """The highest unused address of a network, which no host answers at; raises NotTested if there is none."""
+def list_unused_addresses(environment: Environment, network: str) -> Iterator[IPv4Address]:
+    """The addresses of a network that the file leaves free, highest first; raises NotTested if there is none."""
     cidr = environment.networks[network].cidr
     taken = {m.addresses[network] for m in environment.machines if network in m.addresses}
     taken |= {*environment.virtual_addresses.values()}
     taken |= {gateway} if (gateway := environment.networks[network].gateway) else set()
-    for number in reversed(range(int(cidr.network_address) + 1, int(cidr.broadcast_address))):
-        address = IPv4Address(number)
-        if address not in taken and address not in environment.metallb.range and not is_responding(str(address)):
+    hosts = map(IPv4Address, reversed(range(int(cidr.network_address) + 1, int(cidr.broadcast_address))))
+    unused = (address for address in hosts if address not in taken and address not in environment.metallb.range)
+    if (highest := next(unused, None)) is None:
+        raise NotTested(f"network {network} has no free address for another machine")
+    return chain([highest], unused)
+
+
+def find_free_address(environment: Environment, network: str) -> IPv4Address:
+    """The highest unused address of a network, which no host answers at; raises NotTested if there is none."""
+    for address in list_unused_addresses(environment, network):
+        if not is_responding(str(address)):
             return address
     raise NotTested(f"network {network} has no free address for another worker")
 

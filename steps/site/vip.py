@@ -12,7 +12,8 @@ from typing import Any
 import yaml
 from pytest_bdd import then, when
 
-from chaos.record.services import PATH
+from chaos.record.services import FRONT_PAGE
+from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotTested
 from environments.model import Environment
@@ -27,8 +28,8 @@ from steps.cluster.pods import Pod, describe_state
 
 # Each replica must serve a third of its fair share. With three replicas, chance fails this once in a million runs.
 VISITS_EACH, SERVED_MIN = 30, 10
-VISITS_AT_ONCE = 8
-VISIT_TIMEOUT_S = 5
+VISITS_AT_ONCE = 4
+VISIT_TIMEOUT_S = 10
 LOGGED_TIMEOUT_S = 10  # logs are available within a second
 SPEAKER = "component=speaker"
 # Load balancers skip nodes with this label; MetalLB since 0.14. kubeadm sets it on control-plane nodes.
@@ -139,24 +140,26 @@ def several_can_announce(cluster: Cluster, environment: Environment) -> None:
 
 
 def request_page(address: IPv4Address, path: str) -> str:
-    """Request a page over a new connection; returns the reason of a failure, or an empty string."""
+    """Request a page over a new connection; returns why it is no whole page, or an empty string."""
     connection = http.client.HTTPConnection(str(address), 80, timeout=VISIT_TIMEOUT_S)
     try:
         connection.request("GET", path, headers={"Connection": "close"})
-        status = connection.getresponse().status
+        reply = connection.getresponse()
+        status, body = reply.status, reply.read()
     except (OSError, http.client.HTTPException) as error:
         return f"{type(error).__name__}: {error}"
     finally:
         connection.close()
-    return "" if status == http.client.OK else f"status {status}"
+    return explain_incomplete_page(status, body) if status == http.client.OK else f"status {status}"
 
 
 @when("visitors call the site's virtual address", target_fixture="visits")
 def visitors_call(environment: Environment, cluster: Cluster, replicas: tuple[Pod, ...]) -> VisitResults:
     """Send many requests with a random word in the URL, and count that word in the log of each replica."""
     word, count = f"haproof-{secrets.token_hex(8)}", VISITS_EACH * len(replicas)
+    path = f"{FRONT_PAGE}?visit={word}"
     with ThreadPoolExecutor(VISITS_AT_ONCE) as pool:
-        results = list(pool.map(lambda _: request_page(environment.wordpress.vip, f"{PATH}?{word}"), range(count)))
+        results = list(pool.map(lambda _: request_page(environment.wordpress.vip, path), range(count)))
     failures = tuple(result for result in results if result)
     served: dict[str, int] = {}
 

@@ -14,6 +14,7 @@ from pytest_bdd import given, then, when
 
 from chaos.drills import DRILLS
 from chaos.record.ledger import PREFIX, delete_leftovers
+from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
 from environments.roles import Role
@@ -187,7 +188,7 @@ def replicas_are_spread(replicas: tuple[Pod, ...], environment: Environment) -> 
 
 
 def read_page(visitor: WordPressClient, path: str = "/") -> str:
-    """The HTML of a page, by default the front page; raises AssertionError for any status but 200.
+    """The HTML of a page, by default the front page; raises AssertionError if it is no whole page.
 
     Follows redirects within the site, as to a permalink or to the pages of a language.
     """
@@ -201,6 +202,8 @@ def read_page(visitor: WordPressClient, path: str = "/") -> str:
             break
         reply = visitor.request("GET", location._replace(scheme="", netloc="", fragment="").geturl())
     assert reply.status_code == requests.codes.ok, f"expected the page {path}, found status {reply.status_code}"
+    problem = explain_incomplete_page(reply.status_code, reply.text.encode())
+    assert not problem, f"expected the page {path}, found {problem}"
     return reply.text
 
 

@@ -12,7 +12,7 @@ from certificate.promises import get_tags, list_scenarios
 from chaos.record.ledger import delete_leftovers
 from chaos.record.workload import PostWriter
 from provisioning.clients.wordpress import Post, WordPressClient
-from steps.site import wordpress
+from steps.site import vip, wordpress
 from tests.sabotage.features import FEATURES
 
 SITE = "http://192.0.2.1"
@@ -126,3 +126,13 @@ def test_cleanup_removes_all_that_tests_wrote_and_nothing_of_the_owner(blog, tmp
     assert sorted(title for (title,) in blog.execute("SELECT post_title FROM wp_posts")) == sorted(OWNERS * 2)
     for table in ("wp_postmeta", "wp_term_relationships", "wp_comments", "wp_commentmeta"):
         assert [row[0] for row in blog.execute(f"SELECT * FROM {table}")] == list(range(len(OWNERS))), table
+
+
+@pytest.mark.parametrize("text", ["", "<html><body><p>The beginning"])
+def test_status_200_without_a_whole_page_is_no_page(text):
+    visitor = SimpleNamespace(request=lambda *_: SimpleNamespace(status_code=200, text=text))
+    with pytest.raises(AssertionError, match=r"found (an empty page|a page that is cut off)"):
+        wordpress.read_page(visitor)
+    with mock.patch("http.client.HTTPConnection") as connection:
+        connection().getresponse.return_value = SimpleNamespace(status=200, read=text.encode)
+        assert vip.request_page("192.0.2.1", "/") in ("an empty page", "a page that is cut off")

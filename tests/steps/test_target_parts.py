@@ -391,13 +391,13 @@ def test_post_is_found_on_site_with_static_front_page(
     """WordPress lists the posts there, whatever the front page is (tried with 7.1.4)."""
     pages = {"/": "Welcome", "/?post_type=post": "Welcome. News"}
     visitor = mock.Mock()
-    visitor.request.side_effect = lambda _, path: mock.Mock(status_code=200, text=pages[path])
+    visitor.request.side_effect = lambda _, path: mock.Mock(status_code=200, text=f"<html>{pages[path]}</html>")
     monkeypatch.setattr(wordpress, "create_visitor", lambda _: visitor)
     editor = wordpress.SiteEditor(visitor, posts=[Post(1, "News")])
     wordpress.list_shows(editor, environment, (), mock.Mock())
     pages["/"] = "News"
     old = mock.Mock()
-    old.request.return_value = mock.Mock(status_code=200, text="Welcome")
+    old.request.return_value = mock.Mock(status_code=200, text="<html>Welcome</html>")
     with pytest.raises(AssertionError, match="first: expected “News” in the list of posts"):
         wordpress.list_shows(
             editor, environment, (Pod("first", "10.244.1.2", "srvk8s-worker01"),), mock.Mock(at=lambda _: old)

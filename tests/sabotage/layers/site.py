@@ -237,7 +237,7 @@ NO_KEYS = ", ".join(f'{{"name": "{key}", "$patch": "delete"}}' for key in ("POD"
 # Like a cache in front of the site: POST requests pass, GET requests get an old page.
 OLD_PAGE = base64.b64encode(
     b"""<?php
-if ($_SERVER['REQUEST_METHOD'] === 'GET' && $_SERVER['REQUEST_URI'] === '/') { echo 'an old page'; exit; }
+if ($_SERVER['REQUEST_METHOD'] === 'GET' && $_SERVER['REQUEST_URI'] === '/') { exit('<html>an old page</html>'); }
 define('WP_USE_THEMES', true);
 require '/var/www/html/wp-blog-header.php';
 """

@@ -1,0 +1,216 @@
+"""Which promises a full test run will leave untested, why, and the line or option that changes it; needs no target.
+
+It calls the checks that stop the run's steps, and evaluates their results by the certificate's rules.
+`python -m steps.forecast NAME|FILE` prints the forecast for a run with `--chaos`.
+"""
+
+import shlex
+import sys
+import textwrap
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import typer
+
+from certificate.promises import Promise, get_tags, list_scenarios, read
+from certificate.verdict import CORE, DRILL, NOT_SELECTED, evaluate
+from chaos.drills import DRILLS
+from chaos.planning import DrillGap, forecast_gaps
+from common.verdict import Finding, Gap, NotTested, Verdict
+from environments.edge_gaps import forecast_edge_gaps
+from environments.load import EnvironmentInvalid, find_environment, load_environment
+from environments.model import NO_EDGE, Environment
+from environments.permission import explain_denial
+from environments.roles import Role
+from steps.cluster.growth import list_unused_addresses
+from steps.machine_backups import declared_machine_backups
+from steps.machines import select_machines_with_disks
+from steps.site.restore import declared_backup
+
+FEATURES = Path(__file__).parents[1] / "features"
+WIDTH = 80
+NEEDS_PERMISSION = ("disruptive", DRILL)  # tags; see `steps.drills.permission`
+
+
+@dataclass(frozen=True)
+class Obstacle:
+    """What keeps scenarios, known by their names, from being tested.
+
+    `lines` remove it: TOML with dotted keys, or an option of pytest.
+    """
+
+    reason: str
+    lines: tuple[str, ...]
+    scenarios: frozenset[str]
+    gap: Gap = Gap.IMPOSSIBLE
+
+
+@dataclass(frozen=True)
+class Forecast:
+    """All promises, those that stay untested, and each obstacle with the promises that it leaves untested."""
+
+    promises: tuple[Promise, ...]
+    untested: tuple[str, ...]
+    obstacles: Mapping[Obstacle, tuple[str, ...]]
+
+
+@dataclass(frozen=True)
+class PlannedScenario:
+    """A scenario, and the finding that it gets if nothing on the target is broken."""
+
+    name: str
+    tags: frozenset[str]
+    steps: frozenset[str]
+    finding: Finding
+
+
+def forecast_run(environment: Environment, named: str) -> Forecast:
+    """The forecast for `pytest --chaos named`, on a target on which nothing fails."""
+    promises, scenarios = read(FEATURES / "promises.toml"), _plan_scenarios()
+    obstacles = list(_list_obstacles(environment, named, scenarios))
+    # What does not apply is no obstacle while another scenario tests its promise, so all of these count together.
+    absent = [obstacle for obstacle in obstacles if obstacle.gap is Gap.NOT_APPLICABLE]
+    effects = {}
+    for obstacle in obstacles:
+        tags = {tag for scenario in scenarios if scenario.name in obstacle.scenarios for tag in scenario.tags}
+        affected = [promise for promise in promises if promise.built and promise.id in tags]
+        if untested := _list_untested(affected, scenarios, [obstacle, *absent]):
+            effects[obstacle] = untested
+    return Forecast(promises, _list_untested(promises, scenarios, obstacles), effects)
+
+
+def _plan_scenarios() -> list[PlannedScenario]:
+    """All scenarios; of the drills, a run selects the core ones."""
+    scenarios = []
+    for template in list_scenarios(FEATURES):
+        tags, steps = get_tags(template), frozenset(step.name for step in template.steps)
+        finding = NOT_SELECTED if DRILL in tags and CORE not in tags else Finding(Verdict.PROVEN)
+        scenarios.append(PlannedScenario(template.name, tags, steps, finding))
+    return scenarios
+
+
+def _list_untested(
+    promises: Iterable[Promise], scenarios: Sequence[PlannedScenario], obstacles: Sequence[Obstacle]
+) -> tuple[str, ...]:
+    """The ids of the promises that are not tested, if the first obstacle of each scenario stops it."""
+    results = []
+    for scenario in scenarios:
+        stop = next((obstacle for obstacle in obstacles if scenario.name in obstacle.scenarios), None)
+        if stop and scenario.finding is not NOT_SELECTED:
+            results.append(replace(scenario, finding=Finding(Verdict.NOT_TESTED, stop.reason, stop.gap)))
+        else:
+            results.append(scenario)
+    return tuple(
+        promise.id
+        for promise in promises
+        if evaluate(promise, [one for one in results if promise.id in one.tags]).finding.verdict is Verdict.NOT_TESTED
+    )
+
+
+def _list_obstacles(environment: Environment, named: str, scenarios: Sequence[PlannedScenario]) -> Iterator[Obstacle]:
+    def select(words: Collection[str]) -> frozenset[str]:
+        """The scenarios that have one of these tags or steps."""
+        return frozenset(one.name for one in scenarios if not (one.tags | one.steps).isdisjoint(words))
+
+    if denial := explain_denial(environment, environment.name):
+        yield Obstacle(denial, ("chaos.allowed = true",), select(NEEDS_PERMISSION))
+    if named != environment.name:
+        reason = "drills and disruptive scenarios need the environment's name on the command line"
+        yield Obstacle(reason, (f"--chaos {environment.name}",), select(NEEDS_PERMISSION))
+    for drill_gap, line in _unify_lines(forecast_gaps(environment)):
+        reason = f"the drill {drill_gap.drill}: {drill_gap.reason}"
+        yield Obstacle(reason, (line,) if line else (), select([DRILLS[drill_gap.drill].description]))
+    if environment.edge is None:
+        reason = f"{NO_EDGE}; copy that section and the tunnel's machine from environments/seed.toml"
+        yield Obstacle(reason, (), select(["edge"]), Gap.NOT_APPLICABLE)
+    for edge_gap in forecast_edge_gaps(environment):
+        yield Obstacle(edge_gap.reason, (edge_gap.line,), frozenset(edge_gap.scenarios))
+    for step, check, lines in list_step_checks(environment):
+        try:
+            check()
+        except NotTested as error:
+            yield Obstacle(str(error), lines, select([step]), error.gap)
+
+
+def _unify_lines(gaps: Sequence[DrillGap]) -> Iterator[tuple[DrillGap, str]]:
+    """Each gap with its line of [chaos]. Gaps that name one key get the highest value, which closes all of them."""
+    for gap in gaps:
+        key = gap.line.partition(" = ")[0]
+        lines = [other.line for other in gaps if key and other.line.startswith(f"{key} = ")]
+        highest = max(lines, key=lambda line: float(line.partition(" = ")[2]), default="")
+        yield gap, highest and f"chaos.{highest.removeprefix('chaos.')}"
+
+
+def list_step_checks(environment: Environment) -> Iterator[tuple[str, Callable[[], object], tuple[str, ...]]]:
+    """Steps that depend on the file: the sentence, its check, which raises NotTested, and the lines that satisfy it."""
+    yield (
+        "an environment with backups",
+        lambda: declared_backup(environment),
+        ('backup.repository = "URL"', 'backup.password = "env:HAPROOF_BACKUP_PASSWORD"'),
+    )
+    yield (
+        "an environment with backups of its machines",
+        lambda: declared_machine_backups(environment),
+        ('machine_backups.storage = "STORAGE"',),
+    )
+    yield (
+        "each of them has its declared disks, now and at the next boot",
+        lambda: select_machines_with_disks(environment.machines),
+        ('machines.disks_gib = { "/var/log" = 2 }',),
+    )
+    extra_machines = {"one worker more is built than declared": [*environment.with_role(Role.WORKER)[-1].addresses]}
+    if environment.backup:
+        restore = "the newest backup is restored on one new machine that cannot reach the target"
+        extra_machines[restore] = [*environment.with_role(Role.NFS)[0].addresses][:1]
+    for step, networks in extra_machines.items():
+        for network in networks:
+            yield step, partial(list_unused_addresses, environment, network), (f'networks.{network}.cidr = "LARGER"',)
+
+
+def format_forecast(forecast: Forecast) -> str:
+    """The forecast for a terminal; obstacles that the same lines remove are listed together."""
+    tested = len(forecast.promises) - len(forecast.untested)
+    summary = f"A full test run can test {tested} of {len(forecast.promises)} promises"
+    text = [_wrap(f"{summary}; not tested: {', '.join(forecast.untested) or 'none'}", "")]
+    groups: dict[tuple[str, ...], list[Obstacle]] = {}
+    for obstacle in forecast.obstacles:
+        groups.setdefault(obstacle.lines, []).append(obstacle)
+    for lines, obstacles in groups.items():
+        text += [_wrap(f"{', '.join(forecast.obstacles[one])}: {one.reason}", "  ") for one in obstacles]
+        text += [f"      {_format_line(line)}" for line in lines]
+    unbuilt: dict[str, list[str]] = {}
+    for promise in forecast.promises:
+        if not promise.built:
+            unbuilt.setdefault(promise.reason, []).append(promise.id)
+    text += [_wrap(f"{', '.join(ids)}: {reason}; no setting changes that", "  ") for reason, ids in unbuilt.items()]
+    return "\n".join(text)
+
+
+def _format_line(line: str) -> str:
+    """A line as it is written below the header of its section, or an option."""
+    if line.startswith("--"):
+        return f"on the command line: {line}"
+    key, _, value = line.partition(" = ")
+    section, _, name = key.rpartition(".")
+    return f"in [{'[machines]' if section == 'machines' else section}]: {name} = {value}"
+
+
+def _wrap(text: str, indent: str) -> str:
+    return textwrap.fill(text, WIDTH, initial_indent=indent, subsequent_indent=f"{indent}  ", break_on_hyphens=False)
+
+
+def main(name_or_file: str) -> None:
+    """Print the forecast, and the command that it is for."""
+    try:
+        environment = load_environment(find_environment(name_or_file))
+    except EnvironmentInvalid as error:
+        sys.stderr.write(f"{error}\n")
+        raise typer.Exit(1) from error
+    command = shlex.join(["pytest", f"--env={name_or_file}", "--chaos", environment.name])
+    sys.stdout.write(f"{format_forecast(forecast_run(environment, environment.name))}\nThat run: {command}\n")
+
+
+if __name__ == "__main__":
+    typer.run(main)
