@@ -380,7 +380,11 @@ class WordPress(Section):
         Field(description="networks that can reach the VIP; all if empty", examples=[["172.31.0.0/24"]]),
     ] = ()
     internet_access: Annotated[
-        bool, Field(description="whether the site can reach the Internet, such as api.wordpress.org for updates")
+        bool,
+        Field(
+            description="whether the site can reach the Internet, such as api.wordpress.org for updates",
+            examples=[False],
+        ),
     ] = True
     title: Annotated[str, Field(min_length=1, description="title of the site")]
     admin_user: Annotated[str, Field(pattern=r"^[A-Za-z0-9_.@-]{1,60}$", description="login name of the administrator")]
@@ -763,6 +767,8 @@ class Environment(Section):
         sentences = []
         if self.hypervisor.provider:
             sentences.append(f"Proxmox VE is emulated by “{self.hypervisor.provider}”.")
+            if self.wordpress.internet_access:
+                sentences.append("wordpress.org and its updates are emulated.")
         if self.edge and self.edge.api_url:
             sentences.append("Cloudflare is emulated.")
             if len(self.with_role(Role.TUNNEL)) > 1:

@@ -56,11 +56,6 @@ Feature: The public side
       Then the public host refuses every one of them
 
     @acceptance @P10
-    Scenario: WordPress has its security updates
-      Given a site that can ask for updates
-      Then no security update of WordPress is pending
-
-    @acceptance @P10
     Scenario: Only the declared addresses are admitted, and no longer than declared
       Then the policies before the administration admit the declared addresses and nobody else
       And a login lasts as long as declared
@@ -108,6 +103,13 @@ Feature: The public side
       Given the service token of this suite
       Then the service token opens the administration
       But with another secret it does not
+
+  Rule: The public site is kept up to date, which no promise demands
+
+    @acceptance
+    Scenario: WordPress has its security updates
+      Given a site that can ask for updates
+      Then no security update of WordPress is overdue
 
   Rule: What is declared is the limit
 

@@ -29,6 +29,7 @@ from provisioning.actions.retired import MachinesRemoved
 from provisioning.actions.settings import SiteSettings
 from provisioning.actions.site import SiteDeclared, SiteInstalled, SiteRunning
 from provisioning.actions.sql_node import AccountsTidied, Database, DatabaseDeclared, SqlNodesRestarted
+from provisioning.actions.updates import SitePatched
 from provisioning.backup.declared import BackupsDeclared, BackupsStopped
 from provisioning.backup.machines import MachineBackupsDeclared
 from provisioning.backup.rebuild import LocalTablesListed, RestoreBegun, RestoreRecord, SiteRestored, SiteSource
@@ -133,6 +134,7 @@ def create_actions(
         AccountsTidied(database, survey.running, lambda: survey.recorded("account")),
         SiteInstalled(cluster, database, find_site_evidence=survey.find_site_evidence),
         SiteSettings(environment, database, cluster.exists, survey.recorded),
+        SitePatched(cluster),
         *((AccessDeclared(account, state), TunnelDeclared(account)) if account else ()),
         *public,
         BackupsDeclared(environment, environment.backup, shell, survey.running)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pyroute2 import IPRoute
 
-from lab import edge
+from lab import edge, wordpress_org
 from lab.daemon import namespace
 from lab.pve import hypervisor
 
@@ -46,6 +46,7 @@ def build() -> None:
         # The lab accepts connections to every address of these networks, where cloudflared looks for the edge.
         for region in edge.TUNNEL_REGIONS.values():
             links.route("add", dst=str(region), oif=loopback, type="local", table=LOCAL_TABLE, scope="host")
+        links.addr("add", index=loopback, address=wordpress_org.ADDRESS, prefixlen=32)
         for bridge in BRIDGES:
             index = _add_bridge(links, bridge.name, address=f"02:00:{bridge.address.ip.packed.hex(':')}")
             links.addr("add", index=index, address=str(bridge.address.ip), prefixlen=24)

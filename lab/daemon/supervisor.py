@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from common.poll import poll
-from lab import backups, edge
+from lab import backups, edge, wordpress_org
 from lab.api import server
 from lab.api.app import create_app
 from lab.api.auth import Auth
@@ -32,7 +32,9 @@ from lab.daemon.child import Child
 from lab.daemon.lock import Lock
 from lab.edge import imap
 from lab.guests.driver import GuestDriver
+from lab.mirror import cache
 from lab.mirror.recipes.images import registry_config
+from lab.mirror.recipes.wordpress import WordPress
 from lab.paths import Paths
 from lab.pve import role
 from lab.pve.driver import Driver, DriverError
@@ -69,6 +71,7 @@ bind-interfaces
 no-hosts
 no-resolv
 {DNS_RECORDS}\
+host-record={",".join(wordpress_org.HOSTS)},{wordpress_org.ADDRESS}
 # Without this record, cloudflared tests several routes first; the lab has only one.
 txt-record=cfd-features.argotunnel.com,"{{\\"skip_prechecks\\":true}}"
 address=/#/
@@ -197,6 +200,7 @@ class Supervisor:
             _listen(API_PORT) as api_socket,
             _listen(MIRROR_PORT) as mirror_socket,
             _listen(backups.PORT) as backups_socket,
+            _listen(wordpress_org.PORT, wordpress_org.ADDRESS) as releases_socket,
             ExitStack() as cleanup,
         ):
             edge_sockets = [
@@ -210,6 +214,7 @@ class Supervisor:
             names = paths.run / "names.conf"
             names.write_text(DNSMASQ_CONFIG)
             mail = self._prepare_mail()
+            wordpress = cache.builds(paths).folder / cache.key(WordPress()) / "root/usr/src/wordpress"
             in_host_network = ["nsenter", f"--net=/proc/self/fd/{host_network}", "--"]
             arguments = ["--fd", str(mirror_socket.fileno()), "--content", str(self._content)]
             # `realtime` is for those that emulate remote computers: see `Child`.
@@ -239,6 +244,11 @@ class Supervisor:
                     realtime=True,
                 ),
                 Child("names", ["dnsmasq", f"--conf-file={names}"]),
+                Child(
+                    "wordpress.org",
+                    [sys.executable, "-m", "lab.wordpress_org", str(wordpress), str(releases_socket.fileno())],
+                    descriptors=(releases_socket.fileno(),),
+                ),
                 Child("mail", mail.argv),
                 Child("registry", ["docker-registry", "serve", str(registry)]),
                 Child(

@@ -22,7 +22,9 @@ ETCDCTL = (
 )
 
 
-def execute(core: client.CoreV1Api, namespace: str, pod: str, argv: list[str]) -> CommandResult:
+def execute(
+    core: client.CoreV1Api, namespace: str, pod: str, argv: list[str], timeout_s: float = EXEC_TIMEOUT_S
+) -> CommandResult:
     """Run `argv` in a Pod's first container; raises ApiException, and DeadlineExceeded if it does not exit."""
     # While `stream` connects, all requests of its client become websockets: a shared client would break other threads.
     own = client.CoreV1Api(client.ApiClient(core.api_client.configuration))
@@ -38,10 +40,10 @@ def execute(core: client.CoreV1Api, namespace: str, pod: str, argv: list[str]) -
         _preload_content=False,
         _request_timeout=REQUEST_TIMEOUT_S,
     )
-    connection.run_forever(timeout=EXEC_TIMEOUT_S)
+    connection.run_forever(timeout=timeout_s)
     if connection.is_open():
         connection.close()
-        raise DeadlineExceeded(f"{argv[0]} in Pod {pod}", EXEC_TIMEOUT_S, "still running")
+        raise DeadlineExceeded(f"{argv[0]} in Pod {pod}", timeout_s, "still running")
     return CommandResult(connection.returncode, connection.read_stdout(), connection.read_stderr())
 
 

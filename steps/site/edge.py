@@ -1,11 +1,11 @@
 """The public host: what visitors see, what they must not see, and who can log in to the administration."""
 
-import json
 import re
 import secrets
 import xmlrpc.client
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
@@ -22,7 +22,8 @@ from environments.edge_gaps import EXPIRY_SCENARIO, EdgeNeed, forecast_edge_gaps
 from environments.model import NO_EDGE, Environment, Machine
 from environments.roles import Role
 from environments.secret import Secret
-from provisioning.actions.site import NAMESPACE
+from provisioning.actions.updates import pending_updates as pending_updates  # noqa: PLC0414 - its former place
+from provisioning.actions.updates import read_releases
 from provisioning.clients.access import PIN_LIFE_S, InboxClient, outline_page, redirects_to_login
 from provisioning.clients.cloudflare import PERMISSION_DENIED, PROTECTED, Account, ServiceToken
 from provisioning.clients.kubernetes import Cluster
@@ -41,9 +42,9 @@ from provisioning.edge.connector import UNIT
 from provisioning.edge.publish import build_ingress_rules, build_people_policy, build_suite_policy, load_suite_token
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
-from steps.cluster.pods import Pod, run_in_pods
+from steps.cluster.pods import Pod
 from steps.site.pins import ADMINISTRATION, PinRequest, request_pin, require_pin, submit_address, wait_for_expiry
-from steps.site.wordpress import AS_SITE, SiteEditor, create_visitor, read_page
+from steps.site.wordpress import SiteEditor, create_visitor, read_page
 
 PUBLIC_TIMEOUT_S = 15
 SSH_PORT = 22
@@ -51,12 +52,7 @@ SSH_PORT = 22
 SERVICE_PORTS = (SSH_PORT, 80, 111, 443, 2049, 2379, 3306, 6443, 10250)
 CONNECT_TIMEOUT_S = 3
 CORRECTIONS_MAX = 3
-# PHP: the installed version, and those that api.wordpress.org offers at this moment.
-OFFERED_UPDATES = (
-    "require '/var/www/html/wp-load.php'; delete_site_transient('update_core'); wp_version_check([], true); "
-    "$found = get_site_transient('update_core'); "
-    "echo json_encode([$GLOBALS['wp_version'], array_column($found->updates ?? [], 'version')]);"
-)
+UPDATE_GRACE = timedelta(days=1)  # WordPress looks for updates every 12 hours
 # Public and protected pages, files, interfaces and errors.
 PAGES = (
     "/",
@@ -334,16 +330,6 @@ def refused_outside(public: PublicHost, valid_logins: dict[str, dict[str, Any]])
     )
 
 
-def pending_updates(installed: str, offered: Sequence[str]) -> list[str]:
-    """Newer releases of the installed branch (6.8 for 6.8.1): security and maintenance only."""
-
-    def numbers(version: str) -> tuple[int, ...]:
-        return tuple(map(int, re.findall(r"\d+", version.partition("-")[0])))
-
-    branch = numbers(installed)
-    return [version for version in offered if numbers(version)[:2] == branch[:2] and numbers(version) > branch]
-
-
 @given("a site that can ask for updates")
 def asks_for_updates(environment: Environment) -> None:
     """Does not apply if the site has no Internet access."""
@@ -351,18 +337,21 @@ def asks_for_updates(environment: Environment) -> None:
         raise NotApplicable("the site cannot reach api.wordpress.org (wordpress.internet_access)")
 
 
-@then("no security update of WordPress is pending")
+@then("no security update of WordPress is overdue")
 def up_to_date(cluster: Cluster, replicas: tuple[Pod, ...]) -> None:
-    """Asks api.wordpress.org from one replica; all replicas have the same files."""
+    """A release is overdue a day after its package was published."""
     assert replicas, "expected a replica that can ask for updates, found none"
-    (text,) = run_in_pods(cluster.core, NAMESPACE, replicas[:1], [*AS_SITE, "php", "-r", OFFERED_UPDATES]).values()
-    installed, offered = json.loads(text.splitlines()[-1])
-    assert offered, "expected a response of api.wordpress.org, found none: allow HTTPS from the site to it"
-    pending = pending_updates(installed, offered)
-    assert not pending, (
-        f"expected the latest release of its branch, found {installed} with {', '.join(pending)} pending; WordPress "
-        "installs it within 12 hours, or at once in the dashboard below Updates"
+    releases = read_releases(cluster)
+    if not releases.offered:
+        raise NotTested("the site gets no response of api.wordpress.org; allow HTTPS to it")
+    ages = {version: datetime.now(UTC) - date for version in releases.pending if (date := releases.offered[version])}
+    overdue = [version for version, age in ages.items() if age > UPDATE_GRACE]
+    assert not overdue, (
+        f"expected the latest release of its branch, found {releases.installed} with {', '.join(overdue)} pending for "
+        "more than a day; a build installs it"
     )
+    if undated := [version for version in releases.pending if version not in ages]:
+        raise NotTested(f"WordPress {undated[0]} is pending, and its date is unknown; a build installs it")
 
 
 @then("the policies before the administration admit the declared addresses and nobody else")

@@ -44,7 +44,6 @@ MAY_DIFFER = (
     "ndb.data_memory_mib",
     "ndb.parameters.MaxNoOfConcurrentOperations",
     "ndb.parameters.SharedGlobalMemory",
-    "wordpress.internet_access",
     "*password",
     "backup.repository",
     "machine_backups.storage",

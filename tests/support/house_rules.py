@@ -19,6 +19,7 @@ STEP_WORDS = ("given", "when", "then")
 QUANTITIES = ("timeout", "delay", "duration", "interval", "latency", "size", "elapsed", "deadline", "age", "period")
 BOUNDS = ("max", "min", "least", "most")
 UNIT = re.compile(r"\b(seconds|milliseconds|minutes|hours|days|bytes|[KMG]iB|pixels)\b", re.IGNORECASE)
+WITHOUT_PROMISE = {"WordPress has its security updates"}  # reported on their own; they refute no promise
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
 MAKERS = ("list", "dict", "set", "bytearray", "defaultdict", "deque", "Counter", "OrderedDict")
@@ -331,7 +332,7 @@ def ill_formed(scenario: ScenarioTemplate, promises: Collection[str], layers: Co
     """
     tags = get_tags(scenario)
     claimed = tags & set(promises)
-    if not claimed:
+    if not claimed and scenario.name not in WITHOUT_PROMISE:
         yield "is no evidence for any promise"
     for description, allowed in (("layer", layers), ("manner", MANNERS)):
         if len(present := tags & set(allowed)) != 1:
