@@ -13,11 +13,14 @@ from lab.daemon.lock import find_running_daemon
 from lab.paths import Paths
 from provisioning.session import Session, open_session
 from tests.support.live_lab import build_target
+from tests.support.loopback import only_loopback
 
 pytest_plugins = ["pytester"]
 # Hypothesis's time limit for examples would fail tests on a busy machine.
 settings.register_profile("unhurried", deadline=None)
 settings.load_profile("unhurried")
+# Markers of tests that use the lab's networks.
+NEED_A_NETWORK = {"lab", "sabotage", "alone", "edits", "neighbours", "rebuild", "vm", "faults", "owner"}
 
 
 @cache
@@ -42,6 +45,17 @@ def lab_target(pytestconfig: pytest.Config) -> Session:
         session = open_session("lab")
         build_target(session)
     return session
+
+
+@pytest.fixture(autouse=True)
+def loopback(request: pytest.FixtureRequest):
+    """Fail a unit test that resolves a name or connects beyond the loopback interface, even if it ignores the error."""
+    if {marker.name for marker in request.node.iter_markers()} & NEED_A_NETWORK:
+        yield
+        return
+    with only_loopback() as attempts:
+        yield
+    assert not attempts, f"a unit test may reach only the loopback interface, found {sorted({*attempts})}"
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
