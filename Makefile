@@ -5,7 +5,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -21,7 +21,7 @@ PACKAGES := ca-certificates chromium debootstrap dnsmasq-base dpkg-dev e2fsprogs
 	binutils bison cmake g++ liblz4-dev libncurses-dev libssl-dev libtirpc-dev libzstd-dev ninja-build pkg-config \
 	rpcsvc-proto zlib1g-dev zstd
 
-.PHONY: help certify test drills ruler faults edits neighbours rebuild vm owner sabotage quiet unit check bench setup lock clean
+.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner sabotage quiet unit check bench setup lock clean
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -59,6 +59,9 @@ vm: setup ## the file server and a client as virtual machines, with the kernel's
 	$(RUN)/python -m lab down --delete
 	$(RUN)/pytest tests/target/test_virtual_machines.py
 	$(RUN)/python -m lab down --delete
+
+emulation: setup ## the lab itself: its guests, its daemon and its NFS client; 7 minutes on a built target
+	$(RUN)/pytest tests -m emulation
 
 owner: export HAPROOF_LAB_STATE := /var/lib/haproof-owner
 owner: export HAPROOF_LAB_RUN := /run/haproof-owner

@@ -26,7 +26,7 @@ from lab.paths import Paths
 from lab.pve.inventory import Inventory, VmRecord
 from tests.lab.test_lab_guest import find_image
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.emulation]
 FOLDER = Path(__file__).parents[2]
 BOOT_TIMEOUT_S = 240
 

@@ -28,7 +28,7 @@ from lab.pve.driver import DataDisk, DriverError, GuestSpec, GuestStatus, Nic
 from provisioning.nodes import texts
 from provisioning.nodes.texts import DISK_DEVICE
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.emulation]
 TEMPLATE = 9000
 GIB = 2**30
 

@@ -18,7 +18,7 @@ from provisioning.actions.machines import in_parallel
 from provisioning.clients.ssh import CommandResult
 from provisioning.session import Session
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.emulation]
 OUTAGE_S = 20
 
 
