@@ -6,9 +6,11 @@ from certificate.names import name_service
 from chaos.evaluation.injected import InjectedFault
 from chaos.record.history import History, ProbeResult
 
-# A service without probes for longer than so many intervals plus so many seconds cannot be evaluated. Shorter gaps are
-# normal where a recorder stops, and for probes over SSH, which skip what was due while their computer was busy.
+# A service without probes for longer than so many intervals plus so many seconds cannot be evaluated. That applies to
+# the end of a record, and to probes over SSH, which skip what was due while their computer was busy. Of all other
+# probes, not one may be missing.
 PROBE_GAP_INTERVALS, PROBE_GAP_S = 5, 2.0
+STOPPING_S = 0.5  # while a recorder stops, a later probe may overtake one that is then never sent
 OVER_SSH = ("pod/", "nfs/", "dns")
 ONE_AT_A_TIME = ("write/", *OVER_SSH)  # these wait for each response; all others keep their schedule
 
@@ -42,7 +44,7 @@ def _find_gap(
     waits = service.startswith(ONE_AT_A_TIME)
     free_s = pending_until_s = began_s
     for probe in probes:
-        if probe.intended_s - free_s > gap_max_s and free_s < until_s:
+        if probe.intended_s - free_s > gap_max_s and free_s < until_s - STOPPING_S:
             return free_s, probe.intended_s
         skipped = waits and probe.ended_s - probe.intended_s > interval_s
         free_s = max(began_s, probe.ended_s if skipped else probe.intended_s)

@@ -118,7 +118,7 @@ def plan_probes(target: TargetState, roles: RoleSnapshot, targets: Iterable[Mach
     serving = [worker for worker in environment.with_role(Role.WORKER) if roles.replicas.get(worker.name)]
     untouched = [worker for worker in serving if worker not in targets]
     probes = (
-        *(_learn_content(probe) if probe.whole_page else probe for probe in create_visitor_probes(environment)),
+        *(learn_content(probe) if probe.whole_page else probe for probe in create_visitor_probes(environment)),
         *_long_timeout_probes(environment),
         *_api_probes(environment, cluster),
         *_database_probes(environment, target.ndb),
@@ -160,7 +160,7 @@ def create_visitor_probes(environment: Environment) -> list[PageProbe | PublicPa
     return [*small_file, *pages]
 
 
-def _learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
+def learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
     """A probe that demands the content which its page has now; raises DeadlineExceeded without a whole page."""
 
     def fetch_page() -> bytes:

@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from chaos import monitor, runner, state
-from chaos.drills import DRILLS, PUBLIC, BudgetContext, Drill, FaultStep
+from chaos.drills import DRILLS, PUBLIC, VISITORS, BudgetContext, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.outages import explain_unsteady
 from chaos.faults.journal import Journal, PendingHeal
@@ -439,7 +439,7 @@ def test_lab_allows_longer_outage_than_any_drill_budget() -> None:
     stop_s = load_environment(find_environment("lab")).chaos.stop_after_s
     storm = create_drill([FaultStep("power cut", "srv-nfs01", 30, after_s=60)], 1)  # the default length of `storm`
     budgets_s = {
-        each.name: max((budget.total_s for budget in compute_budgets(each).values()), default=0)
+        each.name: max(budget.total_s for service, budget in compute_budgets(each).items() if service in VISITORS)
         for each in (*DRILLS.values(), storm)
     }
     assert {name: seconds for name, seconds in budgets_s.items() if seconds >= stop_s} == {}

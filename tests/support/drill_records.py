@@ -1,0 +1,248 @@
+"""Made-up records of drills, and the certification that follows. Limits, judge and steps are the real ones."""
+
+import inspect
+from dataclasses import dataclass
+from functools import cache
+from math import inf
+from pathlib import Path
+from types import SimpleNamespace
+
+from pytest_bdd.steps import step_function_context_registry
+
+from certificate.limits import find_design_limits
+from certificate.promises import get_tags, list_scenarios, read
+from certificate.record import PromiseRecord, Record, ScenarioRecord
+from certificate.verdict import NOT_SELECTED, classify_error
+from chaos.drills import DRILLS, BudgetContext
+from chaos.evaluation.drill import evaluate_record
+from chaos.faults.selection import RoleSnapshot
+from chaos.limits import compute_time_limits, outlast_takeovers
+from chaos.planning import list_targets, select_targets
+from chaos.record.history import DrillHeader, FaultEvent, History, Phase, ProbeResult, StoredItem, WriteResult
+from chaos.timers import Timers
+from common.verdict import Finding, NotTested, Verdict
+from environments.load import find_environment, load_environment
+from environments.roles import Role
+from steps.drills import DrillRunner, Inconclusive
+from tests.chaos.test_chaos_steps import OF_NODES
+from tests.sabotage.features import FEATURES
+
+SEED, STEADY_S = 7, 10.0
+ADDRESSES, PAGES = ("vip", "public"), ("page/vip", "page/public")
+SITE, EDITORS, DATA = (*ADDRESSES, *PAGES), ("write/post", "write/upload"), ("sql", "write/row")
+API, FILES = ("api/read", "api/write"), ("nfs", "nfs/read", "nfs/write")
+INTERVALS_S = {
+    **dict.fromkeys((*ADDRESSES, *DATA), 0.1),
+    **dict.fromkeys((*API, *FILES), 0.4),
+    **dict.fromkeys((*PAGES, "public/patient"), 1.0),
+    "write/post": 1.5,
+    "write/upload": 2.0,
+}
+
+
+@dataclass(frozen=True)
+class Loss:
+    """From `after_s` after each round's fault, for `length_s`, `share[0]` of `share[1]` requests are hit.
+
+    `how`: they "fail" with `error`, "wait" until the end, are "not sent", or are acknowledged and "lost".
+    """
+
+    services: tuple[str, ...]
+    after_s: float
+    length_s: float
+    share: tuple[int, int] = (1, 1)
+    how: str = "fail"
+    error: str = "OSError: HTTP 503"
+
+
+# What a healthy target loses.
+HEALTHY = {
+    "lab": {
+        "worker-power": (Loss((*SITE, *EDITORS), 0.2, 37, (1, 3)),),
+        "announcer-power": (Loss((*SITE, *EDITORS), 0.2, 6),),
+        "other-master-power": (Loss(API, 0.2, 70),),
+        "data-node-power": (Loss((*DATA, *PAGES, *EDITORS), 0.2, 5, how="wait"),),
+        "sql-power": (Loss((*DATA, *PAGES, *EDITORS), 0.2, 18),),
+        "file-server-power": (Loss((*FILES, *SITE), 0.2, 36), Loss(EDITORS, 0.2, 36, how="wait")),
+        "connector-power": (Loss(("public", "page/public"), 0.2, 17),),
+        "kubernetes-off": (Loss((*SITE, *EDITORS, *API), 0.2, 65),),
+        "everything-off": (Loss(tuple(INTERVALS_S), 0.2, 61),),
+    }
+}
+HEALTHY["ha"] = HEALTHY["lab"] | {
+    "worker-power": (Loss((*SITE, *EDITORS), 0.2, 9, (1, 3)),),
+    "other-master-power": (Loss(API, 0.2, 2),),
+    "sql-power": (Loss(DATA, 0.2, 3),),
+    "connector-power": (),
+}
+
+
+@cache
+def load(env):
+    return load_environment(find_environment(env))
+
+
+@cache
+def plan(name, env, promised_s=()):
+    """The drill as it runs on a healthy target, the faults of its rounds, and its limits; raises TargetUnavailable.
+
+    Of a drill about every machine, only the first round is planned.
+    """
+    environment, drill = load(env), DRILLS[name]
+    first = {machine.role: machine.name for machine in reversed(environment.machines)}
+    roles = RoleSnapshot(
+        environment.machines,
+        endpoint=first[Role.CONTROL_PLANE],
+        holders={role: first[role] for role in (Role.CONTROL_PLANE, Role.NDB_SQL) if env == "ha"},
+        announcer=first[Role.CONTROL_PLANE],
+        arbitrator=first[Role.NDB_MANAGEMENT],
+        replicas={machine.name: 1 for machine in environment.with_role(Role.WORKER)},
+    )
+    kubernetes = {"node_grace_s": 16, "node_monitor_s": 2, "heartbeat_s": 4} if env == "ha" else {}
+    timers = Timers(ndb_heartbeat_s=environment.ndb.heartbeat_interval_ms / 1000, nfs_grace_s=20, **kubernetes)
+
+    def select(drill):
+        rounds = [select_targets(drill, roles, SEED, number) for number in range(drill.rounds or 1)]
+        return rounds, BudgetContext(timers, roles, list_targets(rounds), drill.hold_s)
+
+    drill = outlast_takeovers(drill, select(drill)[1])
+    rounds, context = select(drill)
+    return drill, rounds, compute_time_limits(environment, drill, context, dict(promised_s))
+
+
+def create_requests(service, losses, faults_s, end_s):
+    """The probes or writes of a service; of losses that overlap, the first counts."""
+    spans = [(at + loss.after_s, loss) for loss in losses if service in loss.services for at in faults_s]
+    is_write, free_s = service.startswith("write/"), 0.0
+    for number in range(int(end_s / INTERVALS_S[service]) + 1):
+        at_s = number * INTERVALS_S[service]
+        since_s, loss = next(((s, loss) for s, loss in spans if s <= at_s < s + loss.length_s), (0.0, None))
+        how = loss.how if loss and number % loss.share[1] < loss.share[0] else ""
+        if how == "not sent" or (is_write and at_s < free_s):  # a writer sends one request at a time
+            continue
+        free_s = (since_s + loss.length_s if how == "wait" else at_s) + 0.01
+        error = loss.error if how == "fail" else ""
+        request = {"intended_s": at_s, "started_s": at_s, "ended_s": free_s, "error": error}
+        if not is_write:
+            yield ProbeResult(service=service, **request)
+            continue
+        item = {"item_type": service.removeprefix("write/"), "name": f"{number:x}", "digest": "d"}
+        yield WriteResult(**item, **request)
+        if not error and how != "lost":
+            yield StoredItem(**item)
+
+
+def create_record(name, losses=(), env="lab", promised_s=(), services=tuple(INTERVALS_S), round_s=0.0):
+    """The record of a complete drill that probes `services`; each round lasts `round_s`, or until all is well."""
+    drill, rounds, limits = plan(name, env, promised_s)
+    events = [
+        DrillHeader(
+            drill=name,
+            environment=env,
+            seed=SEED,
+            command="",
+            at_s=0.0,
+            loss_window_s=drill.loss_window_s,
+            intervals_s={service: INTERVALS_S[service] for service in services},
+            roles={machine.name: machine.role for machine in load(env).machines},
+        ),
+        *(limit for limit in limits if limit.service in services),
+        Phase(name="steady", at_s=0.0),
+        ProbeResult(service="other", intended_s=0, started_s=0, ended_s=0),  # a record of writes alone is incomplete
+    ]
+    ends_s = [loss.after_s + loss.length_s for loss in losses if loss.length_s < inf]
+    round_s = round_s or 20 + max([drill.hold_s, *ends_s])
+    faults_s = [STEADY_S + number * round_s for number in range(len(rounds))]
+    for began_s, faults in zip(faults_s, rounds, strict=True):
+        for phase, after_s in (("fault", 0), ("redundancy", drill.hold_s + 1), ("afterwards", round_s - 3)):
+            events.append(Phase(name=phase, at_s=began_s + after_s))
+        for fault in faults:
+            names, hold_s = tuple(machine.name for machine in fault.machines), fault.step.hold_s
+            fields = {"name": fault.kind.name, "targets": names, "may_lose_data": fault.step.may_lose_data}
+            for step, after_s in (("inject", 0), ("injected", 0.2), ("heal", hold_s), ("healed", hold_s + 1)):
+                events.append(FaultEvent(step=step, at_s=began_s + fault.step.after_s + after_s, **fields))
+    end_s = faults_s[-1] + round_s
+    for service in services:
+        events += create_requests(service, losses, faults_s, end_s)
+    return History([*events, Phase(name="verification", at_s=end_s), Phase(name="end", at_s=end_s + 1)])
+
+
+def evaluate(history):
+    """The judge's result; an error of the judge fails the test, instead of making the drill inconclusive."""
+    result = evaluate_record(history)
+    assert result.services, result.finding.reason
+    return result
+
+
+def run_scenario(template, name, result):
+    """Call the When and Then steps of a drill's scenario; without a `result`, the drill cannot be run."""
+    try:
+        if result is None:
+            raise NotTested("no machine has this role now")
+        fixtures = {
+            "drills": DrillRunner(None, "", SEED, Path("unused"), lambda _: None, {name: result}),
+            "request": SimpleNamespace(node=SimpleNamespace(user_properties=[])),
+        }
+        for step in template.steps:
+            if step.type != "given" and step.name not in OF_NODES:
+                context = find_step(step.type, step.name)
+                arguments = {name: fixtures[name] for name in inspect.signature(context.step_func).parameters}
+                fixtures[context.target_fixture] = context.step_func(**arguments)
+    except (AssertionError, Inconclusive, NotTested) as error:
+        return classify_error(error, during_steps=True)
+    return Finding(Verdict.PROVEN)
+
+
+@cache
+def find_step(kind, sentence):
+    contexts = step_function_context_registry.values()
+    return next(context for context in contexts if context.type == kind and context.parser.is_matching(sentence))
+
+
+def create_scenario_record(template, finding):
+    tags, ids = get_tags(template), {promise.id for promise in read_promises()}
+    return ScenarioRecord(
+        feature=template.feature.rel_filename,
+        name=template.name,
+        text=template.name,
+        promises=tuple(sorted(tags & ids)),
+        tags=tuple(sorted(tags - ids)),
+        verdict=finding.verdict,
+        reason=finding.reason,
+        gap=finding.gap,
+        duration_s=0,
+    )
+
+
+@cache
+def read_promises():
+    return read(FEATURES / "promises.toml")
+
+
+@cache
+def run_healthy_scenarios(env):
+    """Each scenario with its drill, if it has one, and its record in the certification of a healthy target."""
+    results = {name: evaluate(create_record(name, losses, env)) for name, losses in HEALTHY[env].items()}
+    scenarios = []
+    for template in list_scenarios(FEATURES):
+        steps = {step.name for step in template.steps}
+        name = next((drill.name for drill in DRILLS.values() if drill.description in steps), None)
+        finding = NOT_SELECTED if name else Finding(Verdict.PROVEN)
+        if name in results:
+            finding = run_scenario(template, name, results[name])
+        scenarios.append((template, name, create_scenario_record(template, finding)))
+    return scenarios
+
+
+def certify(env, results):
+    """A whole certification in which the core drills are healthy, apart from `results`, by the drill's name."""
+    scenarios = [
+        create_scenario_record(template, run_scenario(template, name, results[name])) if name in results else healthy
+        for template, name, healthy in run_healthy_scenarios(env)
+    ]
+    limits = {promise: limit.reason for promise, limit in find_design_limits(load(env)).items()}
+    rows = [
+        PromiseRecord(promise=promise, verdict=Verdict.INCONCLUSIVE, reason="", limit=limits.get(promise.id, ""))
+        for promise in read_promises()
+    ]
+    return Record.model_construct(promises=tuple(rows), scenarios=tuple(scenarios)).with_computed_verdicts()
