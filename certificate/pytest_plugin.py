@@ -331,8 +331,9 @@ class Certificate:
             return
         terminal.section("certificate")
         terminal.write_line(_wrap(f"{self._record.outcome.capitalize()}: {self._record.summary}", "", "  "), bold=True)
-        for line in (*self._record.reasons, *self._record.changes, *map(str, self._record.slower)):
-            terminal.write_line(f"  {line}")
+        others = (f"no promise, but: {one.name}: {one.reason}" for one in self._record.other_failures)
+        for line in (*self._record.reasons, *others, *self._record.changes, *map(str, self._record.slower)):
+            terminal.write_line(_wrap(line, "  ", "  "))
         folder = self.evidence_folder(self._tested.target)
         terminal.write_line(f"The page:   {folder}/certificate.html")
         key = self._config.option.signing_key

@@ -195,6 +195,11 @@ class Record(CertificateModel):
         """How many promises were tested, and which failed or were left out, in one sentence."""
         return summarize_promises([row.evaluated for row in self.promises])
 
+    @property
+    def other_failures(self) -> tuple[ScenarioRecord, ...]:
+        """Failed scenarios that test no promise, such as a missing update: they do not change the outcome."""
+        return tuple(scenario for scenario in self.scenarios if scenario.failed and not scenario.promises)
+
     @classmethod
     def read(cls, folder: Path) -> "Record":
         """Read the certificate in `folder`; raises CertificateUnreadable."""

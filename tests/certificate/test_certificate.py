@@ -198,6 +198,15 @@ def test_certificate_page_shows_command_that_repeats_scenario(folder: Path) -> N
     assert "pytest --env lab --no-build features/test_promises.py::test_a_worker_loses_its_power" in page
 
 
+def test_failed_scenario_without_promise_is_on_the_first_screen(folder: Path) -> None:
+    (drill,) = record().scenarios
+    changes = {"name": "Updates", "promises": (), "evidence": (), "verdict": Verdict.REFUTED, "reason": "6.9.5 is out"}
+    failed = record(scenarios=(drill, drill.model_copy(update=changes))).with_computed_verdicts()
+    write_reports(folder, failed)
+    assert failed.outcome is Outcome.CERTIFIED
+    assert "<b>Updates</b> (no promise): 6.9.5 is out." in (folder / "certificate.html").read_text()
+
+
 def test_certificate_of_older_version_is_readable(folder: Path) -> None:
     content = json.loads((folder / "certificate.json").read_text())
     for name in ("interrupted", "figures", "compared_with", "figures_compared", "slower", "machines", "changes"):
@@ -531,7 +540,7 @@ scenarios(".")
 def holds(target): pass
 
 @given("it breaks off")
-def breaks_off(target, record_property): {step_code}
+def breaks_off(target, record_property, request): {step_code}
 """
 FEATURE = """
 Feature: A run
@@ -583,6 +592,7 @@ class Project:
 @pytest.fixture
 def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr("certificate.versions.read_component_versions", lambda _: {})
+    monkeypatch.setattr("provisioning.clients.proxmox.ProxmoxClient.vms", lambda _: {})
     monkeypatch.setattr("certificate.history.figures.measure_front_page", lambda _: {FRONT_PAGE: 54.0})
     monkeypatch.setenv("XDG_STATE_HOME", str(pytester.path / "state"))
     monkeypatch.setenv("XDG_DATA_HOME", str(pytester.path / "data"))
@@ -634,6 +644,29 @@ def test_missing_evidence_does_not_prevent_certificate(project: Project) -> None
     assert project.run("""record_property("evidence", "out/seed/never-made")""") == 0
     assert project.record.outcome is Outcome.CERTIFIED
     assert project.record.scenarios[1].evidence == ()
+
+
+@pytest.mark.parametrize(
+    ("stored", "code", "outcome", "element"),
+    [
+        ({"verdict": "refuted", "reason": "back after 100 s"}, 1, Outcome.NOT_CERTIFIED, "failure"),
+        ({"verdict": "inconclusive", "reason": "never probed"}, 6, Outcome.INCONCLUSIVE, "error"),
+        ({"reason": "cannot be read"}, 6, Outcome.INCONCLUSIVE, "error"),
+    ],
+)
+def test_scenario_whose_steps_pass_is_no_kinder_than_its_drill(stored, code, outcome, element, project: Project):
+    statements = (
+        "folder = request.getfixturevalue('evidence_folder') / 'drills/one'",
+        "folder.mkdir(parents=True)",
+        f"(folder / 'verdict.json').write_text({json.dumps(DRILL | stored)!r})",
+        "record_property('evidence', str(folder))",
+    )
+    assert project.run("; ".join(statements)) == code
+    folder, record = project.pytester.path / "out/seed/latest", project.record
+    assert record.outcome is outcome
+    assert stored["reason"] in record.scenarios[1].reason
+    assert stored["reason"] in (folder / "certificate.html").read_text()
+    assert f"<{element} " in (folder / "junit.xml").read_text()
 
 
 def test_evidence_is_private_and_contains_no_session_token(project: Project) -> None:
