@@ -116,6 +116,7 @@ class ImapMailbox:
                 for part in parts:
                     if isinstance(part, tuple) and (pin := read_pin(part[1], address, self.host)):
                         return pin
+            first_new[folder] = max([first, *(uid + 1 for uid in uids)])  # no e-mail is fetched twice
         return None
 
     def _open(self, server: imaplib.IMAP4, folder: str) -> int:

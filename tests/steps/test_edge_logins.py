@@ -13,7 +13,8 @@ from certificate.promises import list_scenarios
 from common.verdict import NotTested
 from environments.edge_gaps import EXPIRY_SCENARIO, EdgeNeed, forecast_edge_gaps
 from environments.load import find_environment, load_environment, merge_settings
-from environments.model import Environment
+from environments.model import Edge, Environment
+from environments.validation import check_edge
 from provisioning.clients.access import PIN_LIFE_S, LoginError
 from provisioning.clients.cloudflare import Account
 from provisioning.edge.publish import AccessDeclared, TunnelDeclared
@@ -138,3 +139,9 @@ def test_gaps_name_scenarios_of_their_promise():
     assert EXPIRY_SCENARIO in scenarios
     for gap in forecast_edge_gaps(Environment.model_validate(SEED)):
         assert all(gap.promise in scenarios[name].tags for name in gap.scenarios)
+
+
+@pytest.mark.parametrize("settings", [{"admin_emails": ["Me@example.net"]}, {"admin_domains": ["example.net"]}])
+def test_unauthorised_address_must_not_be_authorised(settings):
+    edge = Edge.model_validate(SEED["edge"] | settings | {"unauthorised_email": "me@Example.net"})
+    assert [error.key for error in check_edge(edge)] == ["edge.unauthorised_email"]
