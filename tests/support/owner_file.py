@@ -29,7 +29,6 @@ FROM_LAB = (
     "kubernetes.ignored_preflight_checks",  # for the mirror's build of kubeadm
     "wordpress.image",
     "wordpress.*_password",
-    "wordpress.internet_access",  # the lab does not reach api.wordpress.org
     "edge.api_*",
     "edge.ca",
     "edge.resolve",
