@@ -1,0 +1,5 @@
+"""The error of a dump that cannot be read."""
+
+
+class DumpError(Exception):
+    """A dump cannot be read any further. The message completes “the dump cannot be imported: …”."""

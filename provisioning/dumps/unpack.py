@@ -1,0 +1,73 @@
+"""Reads the bytes of a plain or packed dump in chunks. The content decides the format, not the file's name."""
+
+import bz2
+import codecs
+import gzip
+import lzma
+import zipfile
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack
+from io import BufferedIOBase
+from pathlib import Path
+from typing import IO
+
+from provisioning.dumps.errors import DumpError
+
+CHUNK_BYTES = 2**18
+DUMP_GIB_MAX = 16  # unpacked
+OTHER_ARCHIVES = {"zstd": (0, b"\x28\xb5\x2f\xfd"), "7-Zip": (0, b"7z\xbc\xaf"), "RAR": (0, b"Rar!")}
+OTHER_ARCHIVES |= {"tar": (257, b"ustar"), "gzip twice": (0, b"\x1f\x8b")}
+
+
+def read_chunks(dump: Path) -> Iterator[bytes]:
+    """The SQL in `dump`, without a byte order mark; raises DumpError."""
+    try:
+        with ExitStack() as stack:
+            file = _open(dump, stack)
+            chunk = file.read(CHUNK_BYTES).removeprefix(codecs.BOM_UTF8)
+            _check_start(chunk)
+            total_bytes = 0
+            while chunk:
+                total_bytes += len(chunk)
+                if total_bytes > DUMP_GIB_MAX * 2**30:
+                    raise DumpError(f"it has more than {DUMP_GIB_MAX} GiB of SQL; leave out the rows of logs")
+                yield chunk
+                chunk = file.read(CHUNK_BYTES)
+    except (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, OSError) as error:
+        if isinstance(error, OSError) and error.errno:
+            raise DumpError(f"it cannot be read: {error.strerror}") from error
+        raise DumpError(f"the packed file is cut off or damaged ({error}); download it again") from error
+
+
+def _open(dump: Path, stack: ExitStack) -> IO[bytes] | BufferedIOBase:
+    file = stack.enter_context(dump.open("rb"))
+    start = file.peek()
+    if start.startswith(b"\x1f\x8b"):
+        return stack.enter_context(gzip.GzipFile(fileobj=file))
+    if start.startswith(b"BZh"):
+        return stack.enter_context(bz2.BZ2File(file))
+    if start.startswith(b"\xfd7zXZ"):
+        return stack.enter_context(lzma.LZMAFile(file))
+    if not start.startswith(b"PK\x03\x04"):
+        return file
+    archive = stack.enter_context(zipfile.ZipFile(file))
+    names = [name for name in archive.namelist() if name.lower().endswith(".sql") and not name.startswith("__MACOSX/")]
+    if len(names) != 1:
+        raise DumpError(f"the archive needs one file *.sql; it has {', '.join(names[:5]) or 'none'}")
+    try:
+        return stack.enter_context(archive.open(names[0]))
+    except RuntimeError as error:
+        raise DumpError("the archive has a password or an unknown compression; unpack it first") from error
+
+
+def _check_start(chunk: bytes) -> None:
+    for name, (offset, signature) in OTHER_ARCHIVES.items():
+        if chunk.startswith(signature, offset):
+            raise DumpError(f"it is packed with {name}; unpack it first")
+    # PowerShell decodes a program's output with the console's code page: a conversion cannot bring back the bytes.
+    if chunk.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or chunk[:8].count(0) == 4:
+        raise DumpError(
+            "it is encoded as UTF-16. `>` in Windows PowerShell does that, and damages letters outside of ASCII; "
+            "use mysqldump --result-file=FILE"
+        )
