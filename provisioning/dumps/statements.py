@@ -43,9 +43,10 @@ _INSERT_HEAD = _compile(
     rb"""(?>[^'"`;(\w]++|(?!VALUES?\b)\w++|%b|"[^"]*+"|\((?>%b|[^`)]++)*+\))*+(?:VALUES?\b|[';])""" % (NAME, NAME)
 )
 _STATEMENT = _compile(rb"""(?>[^'"`;\#/-]++|%b)*+;""" % _QUOTED)
+_FLAT = rb"""(?>[^'"()]++|%b)*+""" % STRING
+# A row with the character after it. It also matches what no further byte can make a row, then without that character.
 _ROW = _compile(
-    rb"""(?>\s++|%b)*+(?:\(((?>[^'"()]++|%b|\((?>[^'"()]++|%b)*+\))*+)(?:\)\s*+(\S)|\()|[^(\#/-])"""
-    % (COMMENT, STRING, STRING)
+    rb"(?>\s++|%b)*+(?:\((%b(?>\(%b\)%b)*+)(?:\)\s*+(\S)|\(%b\()|[^(\#/-])" % (COMMENT, _FLAT, _FLAT, _FLAT, _FLAT)
 )
 _VALUE = _compile(rb"\s*+(%b)\s*+(?:,(?!\Z)|\Z)|.+" % _LITERAL)
 

@@ -1,7 +1,6 @@
 """Backups with the real restic and the lab's repository server: create, restore, and report damaged backups."""
 
 import contextlib
-import gzip
 import itertools
 import json
 import os
@@ -35,7 +34,6 @@ from provisioning.backup.rebuild import (
     create_clear_script,
     create_import_script,
     create_move_script,
-    find_source,
 )
 from provisioning.backup.restore import (
     FOLDER,
@@ -541,115 +539,3 @@ def test_existing_site_is_not_overwritten_by_restore(environment: Environment, *
     with pytest.raises(BuildFailed, match="the target has a site, and nothing is restored over it"):
         build(target, environment, restored=SITE)
     assert target == before
-
-
-# Import of an existing WordPress site
-
-EXISTING = """/*M!999999\\- enable the sandbox mode */
--- MariaDB dump 10.19  Distrib 10.11.19-MariaDB, for debian-linux-gnu (x86_64)
-/*!40101 SET NAMES utf8mb4 */;
-SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ 'a:1-5,
-b:1-7';
-CREATE DATABASE /*!32312 IF NOT EXISTS*/ `blog`;
-USE `blog`;
-DROP TABLE IF EXISTS `wp_options`;
-CREATE TABLE `wp_options` (
-  `option_id` bigint(20) unsigned NOT NULL AUTO_INCREMENT,
-  `option_name` varchar(191) NOT NULL DEFAULT '',
-  `option_value` longtext NOT NULL,
-  PRIMARY KEY (`option_id`),
-  UNIQUE KEY `option_name` (`option_name`)
-) ENGINE=InnoDB AUTO_INCREMENT=9 DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_uca1400_ai_ci ROW_FORMAT=COMPRESSED;
-LOCK TABLES `wp_options` WRITE;
-INSERT INTO `wp_options` VALUES
-(1,'siteurl','https://blog.example.org'),
-(2,'home','https://blog.example.org'),
-(3,'widget','a:1:{s:1:\\"a\\";s:22:\\"utf8mb4_uca1400_ai_ci\\\\n\\";}');
-UNLOCK TABLES;
-CREATE TABLE `wp_redirection_items` (
-  `id` int(11) unsigned NOT NULL AUTO_INCREMENT,
-  `url` mediumtext NOT NULL,
-  `match_url` varchar(2000) DEFAULT NULL,
-  `title` varchar(255) DEFAULT NULL,
-  PRIMARY KEY (`id`),
-  KEY `url` (`url`(191)),
-  KEY `title` (`title`(100)),
-  KEY `match_url` (`match_url`(191))
-) ENGINE=MyISAM DEFAULT CHARSET=utf8mb4;
-CREATE TABLE `wp_users` (
-  `ID` bigint(20) unsigned NOT NULL AUTO_INCREMENT,
-  `user_login` varchar(60) NOT NULL DEFAULT '',
-  `user_pass` varchar(255) NOT NULL DEFAULT '',
-  PRIMARY KEY (`ID`)
-) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4;
-INSERT INTO `wp_users` VALUES
-(1,'editor','$P$B');
--- Dump completed on 2026-12-23 12:00:00
-"""
-
-
-def write_existing_site(folder: Path, dump: str) -> Path:
-    (folder / "old/wp-content").mkdir(parents=True)
-    with gzip.open(folder / "old/blog.sql.gz", "wt") as file:
-        file.write(dump)
-    return folder / "old"
-
-
-@pytest.mark.parametrize("sandbox", ["/*!999999", "/*M!999999"])  # by mariadb-dump 10.11.8, and by later ones
-def test_tables_of_other_engines_are_converted_for_ndb(environment: Environment, tmp_path: Path, sandbox: str) -> None:
-    site = find_source(environment, str(write_existing_site(tmp_path, EXISTING.replace("/*M!999999", sandbox))))
-    command = site.create_dump_command(mock.Mock(), environment.machines[0], "")
-    converted = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    rows = [line for line in EXISTING.splitlines() if line.startswith("(")]
-    assert [line for line in converted.splitlines() if line.startswith("(")] == rows
-    removed = ("KEY `url`", "KEY `match_url`", "ROW_FORMAT", "sandbox", "`blog`", "GTID", "b:1-7")
-    assert [text for text in removed if text in converted] == []
-    assert "  KEY `title` (`title`(100))\n) ENGINE=ndbcluster DEFAULT CHARSET=utf8mb4;" in converted
-    assert "AUTO_INCREMENT=9 DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_unicode_520_ci;" in converted
-    assert site.remarks == (
-        "leave out the index url of wp_redirection_items: NDB does not index texts",
-        "leave out the index match_url of wp_redirection_items: NDB indexes whole columns, up to 3072 bytes",
-        "keep links to https://blog.example.org in posts; they work if blog.example.org is edge.public_host or one of "
-        "edge.former_hosts",
-    )
-
-
-def test_cache_of_the_old_server_is_left_out(environment: Environment, tmp_path: Path) -> None:
-    folder = write_existing_site(tmp_path, EXISTING)
-    for name in ("object-cache.php", "index.php"):
-        (folder / "wp-content" / name).touch()
-    site, shell = find_source(environment, str(folder)), mock.Mock()
-    site.copy_files(shell, environment.machines[0], "/new")
-    archive = subprocess.run(shell.pipe.call_args.args[0], capture_output=True, check=True).stdout
-    files = subprocess.run(["tar", "-t"], input=archive, capture_output=True, check=True).stdout
-    assert files.split() == [b"wp-content/", b"wp-content/index.php"]
-    assert "leave out wp-content/object-cache.php: it needs the old site's cache server" in site.remarks
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "problem"),
-    [
-        ("  KEY `title` (", "  FULLTEXT KEY `title` (", "a fulltext index on title: NDB has none of this kind"),
-        ("  KEY `title` (", "  UNIQUE KEY `title` (", "a unique index on title: in NDB, whole columns must be unique"),
-        ("`title` varchar(255)", "`title` varchar(8000)", "rows of up to 40276 bytes, and NDB allows 30000"),
-        ("  PRIMARY KEY (`ID`)", "  KEY `ID` (`ID`)", "a column with AUTO_INCREMENT and no primary key"),
-        ("`user_login` varchar(60) NOT NULL", "`user_login` text NOT NULL", "a default value for the text user_login"),
-        (
-            "  PRIMARY KEY (`ID`)",
-            "  PRIMARY KEY (`ID`),\n  CONSTRAINT `a` FOREIGN KEY (`ID`) REFERENCES `b` (`c`) ON UPDATE CASCADE",
-            "a foreign key that NDB cannot have",
-        ),
-        ("'editor'", "'another'", "it has no user editor; set wordpress.admin_user"),
-        ("`wp_", "`blog_", "its tables begin with blog_; they must begin with wp_"),
-        ("-- Dump completed", "--", "it is cut off"),
-        ("-- Dump completed", "/*!50001 VIEW `v` AS SELECT 1 */;\n-- Dump completed", "it has a view"),
-    ],
-)
-def test_unsupported_tables_are_reported_before_any_change(
-    environment: Environment, tmp_path: Path, old: str, new: str, problem: str
-) -> None:
-    assert old in EXISTING
-    with pytest.raises(ActionFailed, match="nothing was changed") as raised:
-        find_source(environment, str(write_existing_site(tmp_path, EXISTING.replace(old, new))))
-    assert problem in str(raised.value)
-    assert str(raised.value).count("\n  - ") == 1

@@ -1,0 +1,84 @@
+"""The rules for MariaDB and NDB change a table's definition, and report each change."""
+
+import pytest
+
+from provisioning.dumps.definitions import parse_table
+from provisioning.dumps.findings import Findings
+from provisioning.dumps.mariadb import translate_table
+from provisioning.dumps.ndb import adapt_table
+from provisioning.dumps.tokens import Tokens
+
+# Definitions; a part of the adapted table; a part of the remark.
+ADAPTED = [
+    ("a varchar(8000) DEFAULT NULL, b varchar(191)", "`a` text DEFAULT NULL,\n  `b` varchar(191)", "store a of t as"),
+    ("a varchar(8000) NOT NULL DEFAULT 'x'", "`a` text NOT NULL DEFAULT ('x')", "as text"),
+    ("a varbinary(40000)", "`a` blob", "as text"),
+    ("a varchar(8000) CHARACTER SET latin1", "`a` varchar(8000) CHARACTER SET latin1", ""),
+    ("a varchar(200), UNIQUE KEY u (a(191))", "UNIQUE KEY `u` (`a`)", "make whole values unique"),
+    ("a varchar(200) NOT NULL, PRIMARY KEY (a(191))", "PRIMARY KEY (`a`)", "make whole values unique"),
+    ("a varchar(255), KEY k (a(191) DESC) USING HASH", "KEY `k` (`a`(191))\n", ""),
+    ("a text, KEY k (a(191))", "`a` text\n)", "leave out the index k of t: NDB does not index texts"),
+    ("a varchar(2000), KEY k (a(191))", "`a` varchar(2000)\n)", "up to 3072 bytes"),
+    ("a int, KEY k ((a + 1))", "`a` int\n)", "does not index expressions"),
+    ("a bit(1), KEY k (a)", "`a` bit(1)\n)", "does not index bits"),
+    (
+        "a text COLLATE utf8mb4_bin, b int, UNIQUE KEY u (b, a(100))",
+        "`a_first_100` varchar(100) COLLATE utf8mb4_bin GENERATED ALWAYS AS (left(`a`,100)) STORED INVISIBLE,\n"
+        "  UNIQUE KEY `u` (`b`,`a_first_100`)",
+        "keep the index u of t unique",
+    ),
+    ("a varchar(2000) NOT NULL, PRIMARY KEY (a(100))", "UNIQUE KEY (`a_first_100`)", "keep the index PRIMARY"),
+    ("a int NOT NULL AUTO_INCREMENT, UNIQUE KEY a (a)", "PRIMARY KEY (`a`),\n  UNIQUE KEY", "add a primary key"),
+    ("a int, FOREIGN KEY (a) REFERENCES p (id) ON UPDATE CASCADE", "REFERENCES `p` (`id`)\n", "no ON UPDATE CASCADE"),
+    ("a text NOT NULL DEFAULT 'none'", "DEFAULT ('none')", ""),
+    ("a uuid NOT NULL DEFAULT uuid()", "varchar(36) NOT NULL DEFAULT (uuid())", "MySQL has no type uuid"),
+    ("a datetime DEFAULT current_timestamp() ON UPDATE now()", "DEFAULT current_timestamp() ON UPDATE now()", ""),
+    ("a text COLLATE utf8mb4_uca1400_ai_ci", "COLLATE utf8mb4_unicode_520_ci", "no collation utf8mb4_uca1400_ai_ci"),
+    ("a text COLLATE utf8mb4_nopad_bin", "COLLATE utf8mb4_bin", "no collation"),
+    ("a longtext CHECK (json_valid(`a`))", "CHECK (json_valid(`a`))", ""),
+    (
+        "a enum('x,y','it''s') DEFAULT 'x,y' COMMENT 'KEY (\n'",
+        "enum('x,y','it''s') DEFAULT 'x,y' COMMENT 'KEY (\\n'",
+        "",
+    ),
+    ("a decimal(9,2) unsigned DEFAULT -1.50e0, b bit(2) DEFAULT b'1'", "-1.50e0,\n  `b` bit(2) DEFAULT b'1'", ""),
+]
+
+
+def adapt(definitions: str) -> tuple[str, Findings]:
+    table = parse_table("t", Tokens.parse(f"({definitions}) ENGINE=MyISAM ROW_FORMAT=FIXED CHARSET=utf8mb4".encode()))
+    findings = Findings()
+    translate_table(table, findings)
+    adapt_table(table, findings)
+    return table.render(), findings
+
+
+@pytest.mark.parametrize(("definitions", "expected", "remark"), ADAPTED)
+def test_table_is_adapted(definitions: str, expected: str, remark: str) -> None:
+    sql, findings = adapt(definitions)
+    assert expected in sql
+    assert sql.endswith("\n) ENGINE=ndbcluster DEFAULT CHARSET=utf8mb4;\n")
+    assert findings.problems == []
+    assert [remark in line for line in findings.remarks] == ([True] if remark else [])
+
+
+@pytest.mark.parametrize("definitions", [case[0] for case in ADAPTED])
+def test_adapted_table_stays_as_it_is(definitions: str) -> None:
+    sql, _ = adapt(definitions)
+    assert adapt(sql[sql.index("(") + 1 : sql.rindex(")")]) == (sql, Findings())
+
+
+@pytest.mark.parametrize(
+    ("definitions", "problem"),
+    [
+        ("a text, FULLTEXT KEY f (a)", "the FULLTEXT index f"),
+        ("a text, UNIQUE KEY u (a) USING HASH", "the unique index u, and NDB does not index texts"),
+        ("a int NOT NULL AUTO_INCREMENT, KEY a (a)", "AUTO_INCREMENT and no primary key"),
+        ("a int, b text, FOREIGN KEY (a) REFERENCES p (id) ON DELETE CASCADE", "a foreign key that NDB cannot have"),
+        ("a vector(3)", "the unknown type vector"),
+        ("a int, KEY k (b)", "no such column"),
+        (", ".join(f"c{number} char(255)" for number in range(30)), "rows of up to 30600 bytes"),
+    ],
+)
+def test_table_that_cannot_be_adapted_is_a_problem(definitions: str, problem: str) -> None:
+    assert [problem in line for line in adapt(definitions)[1].problems] == [True]
