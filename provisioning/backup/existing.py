@@ -5,6 +5,7 @@
 
 import gzip
 import math
+import signal
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -154,6 +155,7 @@ def main() -> None:
     With an administrator's login as the second argument, as in a restore, a dump with problems is not printed: the file
     may have changed since the plan.
     """
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # if MySQL stops, its error is the one to read
     dump, administrator, findings = Path(sys.argv[1]), "".join(sys.argv[2:3]), Findings()
     plan = plan_import(read_chunks(dump), findings, administrator)
     if findings.problems:

@@ -1,6 +1,6 @@
 """The reader returns the values that a dump has, in every spelling and wherever its chunks end."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from hypothesis import given, seed, settings
@@ -13,7 +13,8 @@ from provisioning.dumps.statements import Row, Statement, escape_line_breaks, pa
 
 PIECES = ["'", '"', "`", "\\", "\n", "\r\n", "\0", "\x1a", ";", "),(", ");\n", "-- ", "#", "/*", "*/", "ü", "🌳", "%"]
 TEXTS = st.lists(st.sampled_from([*PIECES, "\n) ENGINE=ndbcluster", "a" * 300]), max_size=6).map("".join)
-SPELLINGS = [
+Spelling = Callable[[str], str]
+SPELLINGS: list[Spelling] = [
     lambda text: f"'{escape_string(text)}'",
     lambda text: f"_binary '{escape_string(text)}'",
     lambda text: "'" + text.replace("\\", "\\\\").replace("'", "''") + "'",
@@ -29,7 +30,7 @@ def split(sql: bytes, chunk_bytes: int) -> list[bytes]:
     return [sql[start : start + chunk_bytes] for start in range(0, len(sql), chunk_bytes)]
 
 
-def write_insert(rows, spelling, gap: str) -> bytes:
+def write_insert(rows: list[list[str]], spelling: Spelling, gap: str) -> bytes:
     values = f",{gap}".join(f"({f',{gap}'.join(map(spelling, row))})" for row in rows)
     return f"INSERT INTO `a;'(values` VALUES{gap}{values}{gap};".encode()
 
@@ -37,7 +38,9 @@ def write_insert(rows, spelling, gap: str) -> bytes:
 @seed(47)
 @SEEDED
 @given(ROWS, st.sampled_from(SPELLINGS), st.sampled_from(["", " ", "\t", "\r\n"]), st.integers(1, 400))
-def test_values_are_read_and_written_unchanged(rows, spelling, gap, chunk_bytes) -> None:
+def test_values_are_read_and_written_unchanged(
+    rows: list[list[str]], spelling: Spelling, gap: str, chunk_bytes: int
+) -> None:
     sql = b"-- it's\n/* ; */ SET a = ';' # ;\n;" + write_insert(rows, spelling, gap) + b"COMMIT;"
     parts = list(read_statements(split(sql, chunk_bytes)))
     assert parts == list(read_statements([sql]))
@@ -51,7 +54,9 @@ def test_values_are_read_and_written_unchanged(rows, spelling, gap, chunk_bytes)
 @seed(47)
 @SEEDED
 @given(ROWS, st.sampled_from(SPELLINGS), st.data())
-def test_statement_that_is_cut_off_anywhere_is_an_error(rows, spelling, data) -> None:
+def test_statement_that_is_cut_off_anywhere_is_an_error(
+    rows: list[list[str]], spelling: Spelling, data: st.DataObject
+) -> None:
     sql = write_insert(rows, spelling, " ")
     with pytest.raises(DumpError, match="cut off"):
         list(read_statements([sql[: data.draw(st.integers(1, len(sql) - 1))]]))

@@ -41,7 +41,7 @@ ADAPTED = [
         "enum('x,y','it''s') DEFAULT 'x,y' COMMENT 'KEY (\\n'",
         "",
     ),
-    ("a decimal(9,2) unsigned DEFAULT -1.50e0, b bit(2) DEFAULT b'1'", "-1.50e0,\n  `b` bit(2) DEFAULT b'1'", ""),
+    ("a decimal(9,2) DEFAULT -1.50e0, b bit(2) DEFAULT b'1'", "-1.50e0,\n  `b` bit(2) DEFAULT b'1'", ""),
 ]
 
 
