@@ -75,7 +75,7 @@ class BackupSource:
         def run(script: str) -> CommandResult:
             return shell.run(machine, create_exclusive_script(script), timeout_s=RESTORE_TIMEOUT_S)
 
-        write_files(shell, machine, create_access_files(self.backup))
+        write_files(shell, machine, create_access_files(self.backup, self.identity))
         run(f"{RESTIC} unlock")  # the lost target may have been in the middle of a backup
         restore_files(run, self.snapshot, folder)
         return f"{folder}{self.snapshot.export}"
