@@ -6,6 +6,7 @@ import io
 import lzma
 import subprocess
 import zipfile
+from collections.abc import Callable
 from pathlib import Path
 from unittest import mock
 
@@ -38,7 +39,11 @@ def pack_zip(data: bytes, *names: str) -> bytes:
     return buffer.getvalue()
 
 
-PACKERS = {"site.sql.gz": gzip.compress, "a-db.gz": gzip.compress, "site.sql.bz2": bz2.compress}
+PACKERS: dict[str, Callable[[bytes], bytes]] = {
+    "site.sql.gz": gzip.compress,
+    "a-db.gz": gzip.compress,
+    "site.sql.bz2": bz2.compress,
+}
 PACKERS |= {"site.sql.xz": lzma.compress, "site.sql.zip": pack_zip, "site.sql": gzip.compress}
 
 
@@ -71,7 +76,7 @@ def test_packed_dump_is_imported_unless_it_is_cut_off(tmp_path: Path, name: str)
         read_existing_site(ENVIRONMENT, write_site(tmp_path, packed[:-30], name))
 
 
-REFUSED = {
+REFUSED: dict[str, str | bytes] = {
     "database orchard_staging, after orchard": create_dump(more=f"USE `orchard_staging`;\n{create_tables()}").replace(
         "DROP", "USE `orchard`;\nDROP", 1
     ),
