@@ -41,17 +41,26 @@ def apply(record: Path) -> None:
     names = [*MINIMUMS, *WRITTEN_BY_GUESTS, CONNTRACK_MAX]
     current = {name: int((ROOT / name).read_text()) for name in names if (ROOT / name).exists()}
     if not record.exists():
-        record.write_text(json.dumps(current))
+        other = _find_other_record(record)
+        record.write_text(other.read_text() if other else json.dumps(current))
     for name, value in plan_changes(current, os.cpu_count() or 1).items():
         (ROOT / name).write_text(str(value))
 
 
 def restore(record: Path) -> None:
-    """Restore the recorded values and delete the record, if there is one; raises OSError."""
+    """Restore the recorded values and delete the record, if there is one; raises OSError.
+
+    While another lab runs, the values stay: its kube-proxy would not start again without them. That lab restores them.
+    """
     if not record.exists():
         return
-    for name, value in json.loads(record.read_text()).items():
+    for name, value in ({} if _find_other_record(record) else json.loads(record.read_text())).items():
         path = ROOT / name
         if path.exists() and int(path.read_text()) != value:
             path.write_text(str(value))
     record.unlink()
+
+
+def _find_other_record(record: Path) -> Path | None:
+    """The record of a lab whose folder is beside this one's, as all are in /run."""
+    return next((other for other in record.parent.parent.glob(f"*/{record.name}") if other != record), None)

@@ -151,6 +151,23 @@ def test_plan_changes_returns_only_necessary_kernel_settings(
     assert sysctl.plan_changes(current, cores) == changes
 
 
+@pytest.mark.parametrize("order", [("first", "second"), ("second", "first")])
+def test_kernel_settings_stay_until_the_last_lab_stops(order, tmp_path, monkeypatch):
+    monkeypatch.setattr(sysctl, "ROOT", tmp_path / "sys")
+    setting = sysctl.ROOT / sysctl.CONNTRACK_MAX
+    setting.parent.mkdir(parents=True)
+    setting.write_text("7")
+    for name in ("first", "second"):
+        (tmp_path / name).mkdir()
+        sysctl.apply(tmp_path / name / "sysctl.json")
+    needed, values = setting.read_text(), []
+    for name in order:
+        sysctl.restore(tmp_path / name / "sysctl.json")
+        values.append(setting.read_text())
+    assert needed != "7"
+    assert values == [needed, "7"]
+
+
 def test_lock_names_its_process_and_ends_with_it(paths: Paths, tmp_path: Path) -> None:
     lock = Lock(paths, tmp_path)
     lock.announce()
