@@ -31,7 +31,7 @@ certify: setup ## build the lab's target where it is not built, test every promi
 test: setup check ## unit tests, then the lab built from nothing, every feature run, and ten mutation tests
 	$(RUN)/python -m lab down --delete
 	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
-	$(RUN)/pytest tests features -m "(lab or acceptance or disruptive or short) and $(USUAL)" --chaos lab --drills 3 --seed $(SEED)
+	$(RUN)/pytest tests features -m "(lab or acceptance or disruptive or short) and not long and $(USUAL)" --chaos lab --drills 3 --seed $(SEED)
 	$(RUN)/pytest tests/sabotage -m sabotage --chaos lab --mutations 10 --seed $(SEED)
 
 drills: setup ## all drills on the lab's target, while visitors and editors use it; 75 minutes

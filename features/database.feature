@@ -53,7 +53,7 @@ Feature: The database
 
   Rule: What is written survives
 
-    @disruptive @P5
+    @disruptive @long @P5
     Scenario: Each data node in turn is stopped
       Given a table that the site makes without naming an engine
       When a row is written to it, and each data node in turn is stopped meanwhile

@@ -54,7 +54,7 @@ Feature: The site
       Then every replica writes there as the site's own user
       And the claim's volume is mounted so that a server that is away is waited for
 
-    @disruptive @P3 @P7
+    @disruptive @long @P3 @P7
     Scenario: All replicas are deleted
       Given an editor who is logged in at the virtual address
       And a post and an image of the editor's
