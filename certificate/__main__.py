@@ -108,12 +108,16 @@ def judge(folder: Folder) -> None:
     for reason in evaluated_record.reasons:
         typer.echo(f"  {reason}")
     _warn_about_rules(record)
-    for recorded, evaluated in zip(record.promises, evaluated_record.promises, strict=True):
-        if recorded != evaluated:
-            typer.echo(
-                f"{recorded.promise.id} is {evaluated.verdict}, and the certificate says {recorded.verdict}", err=True
-            )
-    raise typer.Exit(CHANGED if evaluated_record != record else 0)
+    # Verdicts are compared, not reasons: their words differ between versions.
+    rows = zip(evaluated_record.promises, record.promises, strict=True)
+    verdicts: list[tuple[str, str, str]] = [(now.promise.id, now.verdict, stored.verdict) for now, stored in rows]
+    verdicts.append(("the run", evaluated_record.outcome, record.outcome))
+    differences = [
+        f"{name} is {now}, and the certificate says {stored}" for name, now, stored in verdicts if now != stored
+    ]
+    for difference in differences:
+        typer.echo(difference, err=True)
+    raise typer.Exit(CHANGED if differences else 0)
 
 
 @app.command()
