@@ -13,6 +13,8 @@ NEEDS_NOTHING := not lab and $(USUAL)
 CONTINUED := $(RUN)/python -m pytest -p tests.support.unfinished_run
 AT_ONCE := -n $(shell echo $$(($$(nproc) + 1))) --dist worksteal
 export PATH := $(PATH):$(CURDIR)/$(VENV)/bin
+# As root, in a network namespace without other interfaces: then the programs that tests start reach nothing either.
+ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 # What the lab uses of Debian: system containers and virtual machines, the mirror's builders, the registry; below, what
 # compiles NDB.
@@ -30,7 +32,7 @@ certify: setup ## build the lab's target where it is not built, test every promi
 
 test: setup check ## unit tests, then the lab built from nothing, every feature run, and ten mutation tests
 	$(RUN)/python -m lab down --delete
-	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
+	$(ONLY_LOOPBACK) $(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
 	$(RUN)/pytest tests features -m "(lab or acceptance or disruptive or short) and not long and $(USUAL)" --chaos lab --drills 3 --seed $(SEED)
 	$(RUN)/pytest tests/sabotage -m sabotage --chaos lab --mutations 10 --seed $(SEED)
 
