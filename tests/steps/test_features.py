@@ -61,7 +61,7 @@ POWER_CUT_TAGS, DRILL_TAGS = ("drill", "power_cut"), ("drill",)
 def test_tested_promise_beyond_design_limit_fails_by_design() -> None:
     reason = "two control-plane nodes have no majority without each other"
     tested = evaluate(BUILT, [ScenarioResult(PROVEN)], reason)
-    assert (tested.finding, tested.by_design) == (Finding(Verdict.REFUTED, reason), True)
+    assert (tested.finding, tested.by_design) == (Finding(Verdict.REFUTED, reason, by_design=True), True)
     assert evaluate(BUILT, [ScenarioResult(NOT_SELECTED)], reason).finding.verdict is Verdict.NOT_TESTED
     failed = evaluate(BUILT, [ScenarioResult(Finding(Verdict.REFUTED, "40 s of 9.5 s"))], reason)
     assert (failed.finding.verdict, failed.by_design) == (Verdict.REFUTED, False)
@@ -326,7 +326,9 @@ def test_drills_are_selected_by_seed() -> None:
 
 def test_every_drill_belongs_to_scenario() -> None:
     step_names = {step.name for scenario in SCENARIOS for step in scenario.steps}
-    assert [drill.name for drill in DRILLS.values() if drill.description not in step_names] == []
+    steps_source = "".join(file.read_text() for file in (Path(__file__).parents[2] / "steps").rglob("*.py"))
+    for drill in DRILLS.values():
+        assert f'DRILLS["{drill.name}"]' in steps_source if drill.own_step else drill.description in step_names
 
 
 @pytest.mark.parametrize("arguments", [[], ["--plan"]])

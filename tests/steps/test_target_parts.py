@@ -32,6 +32,7 @@ from environments.roles import Role
 from lab.nfs.rpc import parse_results, read_record
 from lab.nfs.xdr import Reader, Writer
 from provisioning.action import ActionFailed
+from provisioning.actions import updates
 from provisioning.actions.ndb import MemberState, NdbCluster, has_joined, parse_show
 from provisioning.actions.preparation import armor_key, create_node_job, ndb_members
 from provisioning.actions.site import (
@@ -297,10 +298,12 @@ def test_security_update_is_newer_release_of_same_branch(
 
 def test_plugins_do_not_run_as_root_when_updates_are_listed(monkeypatch: pytest.MonkeyPatch) -> None:
     """They write caches and logs into the site's folder, which the site could no longer change."""
-    run = mock.Mock(return_value={"first": '["6.9.4", ["6.9.4"]]'})
-    monkeypatch.setattr(edge, "run_in_pods", run)
-    edge.up_to_date(mock.Mock(), (Pod("first", "10.244.1.2", "srvk8s-worker01"),))
-    assert run.call_args.args[3][:3] == ["setpriv", "--reuid=33", "--regid=33"]
+    execute = mock.Mock(return_value=mock.Mock(stdout=f"{updates.RESULT}[]"))
+    replica = mock.Mock(**{"metadata.deletion_timestamp": None, "status.container_statuses": [mock.Mock(ready=True)]})
+    monkeypatch.setattr(updates, "execute", execute)
+    monkeypatch.setattr(updates, "site_pods", lambda _: [replica])
+    assert updates._run_php(mock.Mock(), "") == []
+    assert execute.call_args.args[3][:3] == ["setpriv", "--reuid=33", "--regid=33"]
 
 
 def test_wordpress_client_ignores_proxy_of_runner(monkeypatch: pytest.MonkeyPatch) -> None:
