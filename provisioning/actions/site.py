@@ -356,7 +356,9 @@ def unready_replicas(cluster: Cluster) -> list[str]:
     failures = [c for c in status.conditions or [] if c.type == "ReplicaFailure" and c.status == "True"]
     lines += [f"{failure.reason}: {failure.message}" for failure in failures]
     names = {pod.metadata.name: pod.spec.node_name for pod in pods_of(cluster, deployment)}
-    for event in cluster.core.list_namespaced_event(NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S).items:
+    events = cluster.core.list_namespaced_event(NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S).items
+    # An error shows the last lines only, and a node's last boot has left many events.
+    for event in sorted(events, key=lambda event: event.last_timestamp or event.metadata.creation_timestamp):
         name = event.involved_object.name
         if name in names and event.reason in FAILURE_REASONS:
             lines.append(f"Pod {name} on {names[name] or 'no node'}: {event.reason}: {event.message}")

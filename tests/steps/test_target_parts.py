@@ -554,7 +554,7 @@ def test_replicas_are_replaced_if_their_directory_moved_to_another_disk(
     assert cluster.shell.run.call_count == 2
 
 
-def test_reason_of_failed_replica_creation_is_reported() -> None:
+def test_reasons_of_unready_replicas_are_reported_with_the_newest_last(monkeypatch: pytest.MonkeyPatch) -> None:
     current = V1DeploymentCondition(
         type="ReplicaFailure", status="True", reason="FailedCreate", message="exceeded quota"
     )
@@ -568,3 +568,10 @@ def test_reason_of_failed_replica_creation_is_reported() -> None:
     )
     cluster.core.list_namespaced_event.return_value.items = []
     assert unready_replicas(cluster) == ["2 of 3 replicas are Ready", "FailedCreate: exceeded quota"]
+    pod = mock.Mock(**{"metadata.name": "a", "spec.node_name": "w"})
+    monkeypatch.setattr("provisioning.actions.site.pods_of", lambda *_: [pod])
+    cluster.core.list_namespaced_event.return_value.items = [
+        mock.Mock(reason="FailedMount", message=message, last_timestamp=at, **{"involved_object.name": "a"})
+        for message, at in (("now", 2), ("at the last boot", 1))
+    ]
+    assert unready_replicas(cluster)[-1] == "Pod a on w: FailedMount: now"
