@@ -62,7 +62,7 @@ vm: setup ## the file server and a client as virtual machines, with the kernel's
 	$(RUN)/pytest tests/target/test_virtual_machines.py
 	$(RUN)/python -m lab down --delete
 
-emulation: setup ## the lab itself: its guests, its daemon and its NFS client; 7 minutes on a built target
+emulation: setup ## the lab itself: its guests, its daemon and its NFS client
 	$(RUN)/pytest tests -m emulation
 
 owner: export HAPROOF_LAB_STATE := /var/lib/haproof-owner
