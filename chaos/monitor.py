@@ -18,7 +18,7 @@ from chaos.progress import DowntimeTracker
 from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, EventWriter, StateChange
 from chaos.record.recorder import RecorderProcess
 from chaos.record.tail import Tail
-from chaos.state import UNREACHABLE_ERRORS, TargetState
+from chaos.state import UNREACHABLE_ERRORS, TargetState, require_healthy
 from common import background
 
 CHECK_INTERVAL_S, ROLES_CHECK_INTERVAL_S = 2.0, 5.0  # more frequent checks would load the target themselves
@@ -78,6 +78,7 @@ class SafetyMonitor:
     _finished: threading.Event = field(default_factory=threading.Event, init=False)
     _reason: str = field(default="", init=False)
     _states: dict[str, str] = field(default_factory=dict, init=False)
+    _parts: Mapping[str, str] = field(default_factory=dict, init=False)
     _failed_checks: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
@@ -92,7 +93,7 @@ class SafetyMonitor:
             (VISITORS_CHECK_INTERVAL_S, self._check_this_computer),
             (VISITORS_CHECK_INTERVAL_S, self._check_visitors),
             (CHECK_INTERVAL_S, self._check_machines),
-            (CHECK_INTERVAL_S, lambda: self._record(self.target.states())),
+            (ROLES_CHECK_INTERVAL_S, self._check_parts),
             # Each reading is about the time since the one before it.
             (CHECK_INTERVAL_S, lambda: self._record(read_cpu_state(), time.monotonic() - CHECK_INTERVAL_S)),
             (ROLES_CHECK_INTERVAL_S, lambda: self._record(self.target.announcer_and_leader())),
@@ -111,6 +112,15 @@ class SafetyMonitor:
         if self._unsafe.wait(max(0.0, seconds)):
             raise DrillStopped(self._reason)
 
+    def check_healthy(self) -> bool:
+        """Return True, for `poll`, if the target is healthy now; otherwise raises NotYet or DrillStopped.
+
+        While the monitor's own check finds a problem, the target is not asked again: it needs its CPU time to recover.
+        """
+        self.wait()
+        require_healthy(self._parts)
+        return self.target.check_healthy()
+
     def _repeat(self, interval_s: float, check: Callable[[], None]) -> None:
         try:
             while not self._finished.wait(interval_s):
@@ -128,6 +138,10 @@ class SafetyMonitor:
             if self._states.get(name) != state:
                 self._states[name] = state
                 self.event_writer.record(StateChange(subject=name, state=state, at_s=at_s or time.monotonic()))
+
+    def _check_parts(self) -> None:
+        self._parts = self.target.states()
+        self._record(self._parts)
 
     def _check_this_computer(self) -> None:
         self.clock.record_step(self.event_writer)

@@ -416,10 +416,7 @@ class DrillRun:
             poll("every service", recovered, timeout_s=AFTERWARDS_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)
 
     def _await_healthy(self) -> None:
-        def healthy() -> bool:
-            self._monitor.wait()
-            return self._target.check_healthy()
-
+        healthy = self._monitor.check_healthy
         try:
             poll("a healthy target", healthy, timeout_s=self._recovery.total_s, interval_s=CHECK_INTERVAL_S)
         except DeadlineExceeded as error:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property, partial
 from http import HTTPStatus
@@ -148,6 +148,9 @@ class TargetState:
     """Reads the current state of a target."""
 
     session: Session
+    # What does not change is read once: each request takes CPU time from a target that may be short of it.
+    _cards: dict[str, Machine] = field(default_factory=dict, init=False, repr=False, compare=False)
+    _etcd_members: dict[int, str] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     @cached_property
     def cluster(self) -> Cluster:
@@ -157,7 +160,7 @@ class TargetState:
     @cached_property
     def ndb(self) -> NdbCluster:
         """Its database cluster; the node ids of its members are read once."""
-        return self.session.ndb
+        return NdbCluster(self.session.environment, replace(self.session.shell, carries_secrets=False))
 
     @convert_read_errors()
     def roles(self) -> RoleSnapshot:
@@ -262,10 +265,8 @@ class TargetState:
 
     def check_healthy(self) -> bool:
         """Return True, for `poll`, if all parts and the public host are healthy; otherwise raises NotYet."""
-        if unhealthy := [f"{name}: {state}" for name, state in self.states().items() if state != HEALTHY_STATE]:
-            raise NotYet("; ".join(unhealthy))
-        if (state := self.public_host()) != HEALTHY_STATE:
-            raise NotYet(f"public host: {state}")
+        require_healthy(self.states())
+        require_healthy({"public host": self.public_host()})
         return True
 
     def public_host(self, timeout_s: float = VISIT_TIMEOUT_S) -> str:
@@ -353,20 +354,26 @@ class TargetState:
 
     def _owners_of(self, address: IPv4Address, machines: Sequence[Machine], rounds: int) -> list[str]:
         """The names of those of `machines` that reply to ARP requests for `address`."""
-        hypervisor = self.session.hypervisor
-        owners = {
-            card.mac: machine.name
-            for machine in machines
-            for card in parse_cards(hypervisor.config(machine.vmid)).values()
-        }
         answering = find_owners(address, self.session.shell, machines, rounds)
-        return sorted(owners[mac] for mac in answering if mac in owners)
+        if not answering <= self._cards.keys():
+            for machine in machines:
+                cards = parse_cards(self.session.hypervisor.config(machine.vmid)).values()
+                self._cards.update({card.mac: machine for card in cards})
+        return sorted(self._cards[mac].name for mac in answering if self._cards.get(mac) in machines)
 
     def _etcd_leader(self) -> str:
         """As the etcd member on the first control-plane node reports it."""
         etcdctl = partial(read_etcd, self.cluster.core, self.session.environment.first_control_plane.name)
-        members, leader = etcdctl("member", "list")["members"], etcdctl("endpoint", "status")[0]["Status"]["leader"]
-        return next((str(member["name"]) for member in members if member["ID"] == leader), "nobody")
+        leader = etcdctl("endpoint", "status")[0]["Status"].get("leader")
+        if leader and leader not in self._etcd_members:
+            self._etcd_members.update({one["ID"]: str(one["name"]) for one in etcdctl("member", "list")["members"]})
+        return self._etcd_members.get(leader, "nobody")
+
+
+def require_healthy(states: Mapping[str, str]) -> None:
+    """Raise NotYet with the parts that are not healthy."""
+    if unhealthy := [f"{name}: {state}" for name, state in states.items() if state != HEALTHY_STATE]:
+        raise NotYet("; ".join(unhealthy))
 
 
 def run_check(check: Callable[[], str]) -> str:

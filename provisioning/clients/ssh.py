@@ -45,11 +45,16 @@ class HostKeyChanged(Unreachable):
 
 @dataclass(frozen=True)
 class Shell:
-    """Runs commands on the machines of one environment, as root with sudo; `limit_s` is their longest timeout."""
+    """Runs commands on the machines of one environment, as root with sudo; `limit_s` is their longest timeout.
+
+    Without `carries_secrets`, or with a limit, it does without OpenSSH's post-quantum key exchange, which takes 0.1 s
+    of CPU time on each side.
+    """
 
     environment: Environment
     state: State
     limit_s: float | None = None
+    carries_secrets: bool = True
 
     @property
     def key(self) -> Path:
@@ -87,8 +92,7 @@ class Shell:
             "LogLevel": "ERROR",
             "User": self.environment.ssh.user,
         }
-        if self.limit_s is not None:
-            # The default, a post-quantum key exchange, takes 0.1 s on a busy machine.
+        if self.limit_s is not None or not self.carries_secrets:
             settings["KexAlgorithms"] = "^curve25519-sha256"
         settings |= instead
         return [word for name, value in settings.items() for word in ("-o", f"{name}={value}")]
