@@ -87,9 +87,14 @@ SPELLINGS = (
 )
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Test the expiry of a PIN late, so that the PIN gets older while other scenarios run."""
-    items.sort(key=lambda item: getattr(get_template(item), "name", "") == EXPIRY_SCENARIO)
+    """Test the expiry of a PIN right before the drills, so that the PIN gets older while other scenarios run."""
+
+    def get_place(item: pytest.Item) -> tuple[bool, bool]:
+        return item.get_closest_marker("drill") is not None, getattr(get_template(item), "name", "") == EXPIRY_SCENARIO
+
+    items.sort(key=get_place)
 
 
 def require(environment: Environment, need: EdgeNeed) -> None:

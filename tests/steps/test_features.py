@@ -307,6 +307,7 @@ def test_pytest_selects_all_scenarios_and_runs_disruptive_ones_last() -> None:
     assert disruptive
     assert drills
     assert set(names[-len(drills) :]) == set(drills)
+    assert names.pop(-len(drills) - 1) == "test_an_expired_pin_is_refused"  # its PIN gets older during the others
     assert set(names[-len(drills) - len(disruptive) : -len(drills)]) == set(disruptive)
 
 
