@@ -43,6 +43,7 @@ from chaos.runner import DrillNotStarted, DrillRun, describe_plan, select_target
 from chaos.schedule import create_drill
 from chaos.state import HEALTHY_STATE
 from chaos.timers import Budget, Timers
+from common.poll import poll
 from common.verdict import Finding, NotApplicable, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Chaos, Edge, Environment
@@ -481,6 +482,27 @@ def test_drill_that_is_no_longer_safe_stops_and_heals(
     assert finding.verdict is Verdict.INCONCLUSIVE
     assert reason in finding.reason
     fake_target.assert_healed()
+
+
+def test_only_the_monitor_asks_a_target_that_is_recovering(
+    fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A second reader would take CPU time from the target, when it is shortest of it."""
+    asked, check_healthy = [], state.TargetState.check_healthy
+
+    def count(target: state.TargetState) -> bool:
+        asked.append(fake_target.states["site"])
+        return check_healthy(target)
+
+    def break_site() -> None:
+        fake_target.states["site"] = "HTTP 500"
+        record = fake_target.folder / "drill" / FILE
+        poll("the monitor's check", lambda: "HTTP 500" in record.read_text(), timeout_s=10, interval_s=0.05)
+
+    monkeypatch.setattr(state.TargetState, "check_healthy", count)
+    fake_target.on_fault = break_site
+    assert "found site: HTTP 500" in fake_target.run().finding.reason
+    assert asked == [HEALTHY_STATE]  # before the fault
 
 
 def test_drill_fails_when_target_does_not_recover(fake_target: FakeTarget) -> None:

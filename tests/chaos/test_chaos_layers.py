@@ -49,6 +49,26 @@ def test_unreadable_response_does_not_stop_monitoring(monkeypatch: pytest.Monkey
     assert target.announcer_and_leader() == {"announcer": "nobody", "etcd leader": "no answer: JSONDecodeError"}
 
 
+def test_monitoring_reads_cards_and_members_only_when_it_meets_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    first, second = ENVIRONMENT.with_role(Role.CONTROL_PLANE)
+    hypervisor, asked = Powers(), []
+    members = [{"ID": first.vmid, "name": first.name}]
+
+    def read_etcd(_: object, node: str, *words: str) -> Any:
+        asked.append(words[0])
+        return {"members": members} if words[0] == "member" else [{"Status": {"leader": members[-1]["ID"]}}]
+
+    monkeypatch.setattr(target_state, "read_etcd", read_etcd)
+    monkeypatch.setattr(target_state, "find_owners", lambda *_: {f"bc:24:11:00:00:{members[-1]['ID'] % 100}"})
+    target = create_target(hypervisor=hypervisor, shell=None, cluster=SimpleNamespace(core=None))
+    assert target.announcer_and_leader() == {"announcer": first.name, "etcd leader": first.name}
+    hypervisor.network_cards.clear()
+    members.append({"ID": second.vmid, "name": second.name})
+    for _ in range(2):
+        assert target.announcer_and_leader() == {"announcer": second.name, "etcd leader": second.name}
+    assert asked == ["endpoint", "member", "endpoint", "member", "endpoint"]
+
+
 def create_pod(name: str, node: str, *started: str | None, deleted: bool = False) -> dict[str, Any]:
     """Return a Pod as the Kubernetes API does; `None` is a container that does not run."""
     metadata = {"name": name, "namespace": "kube-system"}
