@@ -115,7 +115,7 @@ class SafetyMonitor:
     def check_healthy(self) -> bool:
         """Return True, for `poll`, if the target is healthy now; otherwise raises NotYet or DrillStopped.
 
-        While the monitor's own check finds a problem, the target is not asked again: it needs its CPU time to recover.
+        It sends no request while the monitor's own check finds a problem: the target needs its CPU time to recover.
         """
         self.wait()
         require_healthy(self._parts)

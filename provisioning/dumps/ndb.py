@@ -15,7 +15,7 @@ COLUMNS_MAX = 512
 # The bytes of a text or blob in the row itself, with its header; NDB stores the rest in another table.
 TEXT_BYTES, JSON_BYTES = 272, 4016
 HIDDEN_KEY_BYTES = 8  # in a table without a primary key
-TEXT_SIZE_MAX = 65535  # bytes in the types text and blob
+TEXT_MAX_BYTES = 65535  # in the types text and blob
 FORMER_PRIMARY_KEY = "former_primary_key"  # the name of a primary key that has become a unique index
 CHARACTER_SIZES = {"latin1": 1, "ascii": 1, "binary": 1, "utf8": 3, "utf8mb3": 3}  # bytes; any other has at most 4
 
@@ -142,7 +142,7 @@ def _narrow_row(table: Table, findings: Findings) -> None:
     changed = []
     while candidates and count_row_bytes() > ROW_SIZE_MAX:
         column = candidates.pop(0)
-        prefix = "medium" if _count_string_bytes(table, column) > TEXT_SIZE_MAX else ""
+        prefix = "medium" if _count_string_bytes(table, column) > TEXT_MAX_BYTES else ""
         column.type, column.arguments = prefix + ("text" if column.type == "varchar" else "blob"), ""
         changed.append(column.name)
     if count_row_bytes() > ROW_SIZE_MAX:

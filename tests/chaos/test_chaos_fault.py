@@ -43,7 +43,10 @@ FACTS = RoleSnapshot(
 
 def create_target(**parts: object) -> TargetState:
     """Return the lab's target with these fake attributes of its session."""
-    return TargetState(cast(Session, SimpleNamespace(**{"environment": ENVIRONMENT, **parts})))
+    target = TargetState(cast(Session, SimpleNamespace(**{"environment": ENVIRONMENT, **parts})))
+    if "ndb" in parts:
+        vars(target)["ndb"] = parts["ndb"]  # in place of the client that it would create
+    return target
 
 
 class Powers(powers.Powers):

@@ -181,8 +181,8 @@ def test_prose_is_not_a_command() -> None:
     assert list(find_commands(text)) == [DocumentedCommand("make", ())]
 
 
-def test_measurements_have_a_row_for_each_core_drill() -> None:
-    rows = re.search(re.escape(HEAD) + r"((?:\|.*\n)*)", (ROOT / "docs/measurements.md").read_text())
+def test_readme_has_a_row_for_each_core_drill() -> None:
+    rows = re.search(re.escape(HEAD) + r"((?:\|.*\n)*)", (ROOT / "README.md").read_text())
     assert rows
     assert len(rows[1].splitlines()) == sum(drill.core for drill in DRILLS.values())
 

@@ -1,4 +1,4 @@
-"""Update the README's picture and a table of docs/ from a run: `python -m tests.support.readme FOLDER`."""
+"""Update the README from a run on `lab` and one on `ha`: `python -m tests.support.readme LAB_FOLDER HA_FOLDER`."""
 
 import io
 import re
@@ -10,27 +10,37 @@ from pathlib import Path
 from PIL import Image
 from playwright.sync_api import Browser, sync_playwright
 
-from certificate.output.page import DrillView, list_drills
+from certificate.output.page import RESULTS, DrillView, list_drills
 from certificate.record import Record
+from chaos.drills import DRILLS
+from common.verdict import Verdict
 
 ROOT = Path(__file__).parents[2]
 PICTURE = ROOT / "docs/certificate.png"
-HEAD = "| when this fails | visitors notice | allowed |\n|---|---|---|\n"
+HEAD = "| drill | `lab.toml` | `ha.toml` |\n|---|---|---|\n"
 # The width fits the page and stays readable in a README; the scale is for high-resolution screens.
 WIDTH_PX, SCALE, COLOURS = 1100, 1.5, 96
 BOTTOM = "[...document.querySelectorAll('.row')].at(-1).getBoundingClientRect().bottom"
 
 
-def table(failures: Sequence[DrillView]) -> str:
-    """Return a Markdown table of what visitors noticed in each drill."""
-    rows = []
-    for failure in failures:
-        if (impact := failure.impact) and (loss := failure.loss):
-            allowed_s = loss.down_allowed_s if loss.kind == "down" else loss.partial_allowed_s
-            allowed = f"{allowed_s:g} s" if allowed_s and loss.kind in ("down", "partial") else ""
-            visitors_notice = str(loss).removeprefix("visitors notice ")
-            rows.append(f"| {impact.component}: {impact.fault} | {visitors_notice} | {allowed} |\n")
-    return HEAD + "".join(rows).replace("\N{NO-BREAK SPACE}", " ")
+def describe(drill: DrillView | None) -> str:
+    """Return what visitors noticed, after the result unless the drill passed."""
+    if drill is None:
+        return "not tested"
+    result = "" if drill.verdict is Verdict.PROVEN else f"**{RESULTS.get(drill.verdict, drill.verdict)}**"
+    noticed = str(drill.loss or "").removeprefix("visitors notice ").replace("\N{NO-BREAK SPACE}", " ")
+    return ": ".join(filter(None, (result, noticed)))
+
+
+def table(runs: Sequence[Path]) -> str:
+    """Return a Markdown table with a row for each core drill and a column for each run."""
+    columns = [{drill.name: drill for drill in list_drills(Record.read(run), run)} for run in runs]
+    rows = (
+        (f"`{name}`, {drill.hold_s:g} s", *(describe(column.get(name)) for column in columns))
+        for name, drill in DRILLS.items()
+        if drill.core
+    )
+    return HEAD + "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
 def draw(browser: Browser, page: Path, file: Path) -> None:
@@ -45,9 +55,9 @@ def draw(browser: Browser, page: Path, file: Path) -> None:
 
 
 if __name__ == "__main__":
-    run, page = Path(sys.argv[1]), ROOT / "docs/measurements.md"
-    new_table = table(list_drills(Record.read(run), run))
+    lab, ha = map(Path, sys.argv[1:])
+    new_table, page = table((lab, ha)), ROOT / "README.md"
     page.write_text(re.sub(re.escape(HEAD) + r"(\|.*\n)*", lambda _: new_table, page.read_text()))
     with sync_playwright() as playwright:
         chromium = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
-        draw(chromium, run / "certificate.html", PICTURE)
+        draw(chromium, lab / "certificate.html", PICTURE)
