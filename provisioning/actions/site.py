@@ -17,9 +17,12 @@ from environments.model import Environment
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.addons import replace_pods, retry_until_done
+from provisioning.actions.site_files import create_config_map, delete_unused_config_maps
 from provisioning.actions.sql_node import PORT, Database
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
+from provisioning.php import FOLDER, SOURCES, read_code
+from provisioning.php import extra_configuration as extra_configuration  # noqa: PLC0414 - its former place
 
 NAMESPACE = "default"
 NOT_ENDED = "status.phase!=Failed,status.phase!=Succeeded"
@@ -39,13 +42,7 @@ PROBE = {"httpGet": {"path": "/wp-includes/version.php", "port": 80}, "timeoutSe
 READINESS_PROBE = {**PROBE, "periodSeconds": 3, "failureThreshold": 3}
 # The official image never continues a copy that was interrupted: kubelet must not stop the container before its end.
 STARTUP_PROBE = {**PROBE, "periodSeconds": 2, "failureThreshold": READY_TIMEOUT_S // 2}
-# Requests the front page before visitors do, so that PHP compiles its files once. Otherwise all visitors of a new
-# replica compile them at the same time: after a power cut of everything, two processors never caught up.
-WARM_UP = """
-for ($tries = 0; $tries < 60 && !@fsockopen("127.0.0.1", 80); $tries++) sleep(1);
-$request = ["header" => "Host: {host}", "timeout" => 30, "follow_location" => 0];
-@file_get_contents("http://127.0.0.1/", false, stream_context_create(["http" => $request]));
-"""
+WARM_UP = read_code(SOURCES / "warm-up.php")
 # Apache's default of 150 processes takes more than 4 GiB when pages pile up, as while the file server restarts.
 # The kernel then kills the whole container, and the next replica gets its visitors. With a process per 100 MiB of a
 # worker, two replicas have room there, as they need while another worker is down.
@@ -74,57 +71,9 @@ CHECK_FILES = (
 STALE = "Stale file handle"
 # An error that does not go away: the registry has no such image.
 NO_SUCH_IMAGE = re.compile(r"Failed to pull image .*: not found")
-
-
-# WordPress's filters that allow passwords outside of the login page: with XML-RPC, and with REST requests.
+# The filters that hosts.php switches off, and how: for callers that add their own code to wp-config.php.
 PASSWORD_SWITCHES = ("xmlrpc_enabled", "wp_is_application_passwords_available")
-# wp-config.php can add a filter in this form (WP_Hook::build_preinitialized_hooks). With the last priority, no plugin
-# can override it.
 SWITCH_OFF = "$GLOBALS['wp_filter']['{}'][PHP_INT_MAX][] = ['function' => '__return_false', 'accepted_args' => 0]; "
-
-
-def _list_forms(url: str) -> str:
-    """A PHP array of a URL in HTML and in JSON, which escapes slashes."""
-    escaped = url.replace("/", r"\/")
-    return f"['{url}', '{escaped}']"
-
-
-def extra_configuration(environment: Environment) -> str:
-    """PHP code for wp-config.php: the site's URLs, the passwords that it accepts, and its updates.
-
-    Links use the host name of the request, so that pages of the public host never contain the VIP. Every request
-    without the VIP as its host counts as external. WordPress stores the links of posts that editors write at the VIP,
-    also in feeds, so these are replaced in each external response.
-    """
-    edge, vip = environment.edge, environment.wordpress.vip
-    names = f"define('WP_HOME', 'http://{vip}'); "
-    if edge:
-        public = edge.public_host
-        if edge.former_hosts:
-            hosts = ", ".join(f"'{host}'" for host in (public, *edge.former_hosts))
-            request_host = "$_SERVER['HTTP_HOST']"
-            set_public = (
-                f"$public = in_array({request_host}, [{hosts}], true); $host = $public ? {request_host} : '{public}'; "
-            )
-            public = "' . $host . '"  # in a PHP string: ends it, appends $host, and goes on with another string
-        else:
-            set_public = f"$public = $_SERVER['HTTP_HOST'] === '{public}'; "
-        links = f"{_list_forms(f'http://{vip}')}, {_list_forms(f'https://{public}')}"
-        names = (
-            # cloudflared passes on a Host header such as WWW.EXAMPLE.ORG:443 unchanged.
-            "$_SERVER['HTTP_HOST'] = strtolower(explode(':', $_SERVER['HTTP_HOST'] ?? '')[0]); "
-            f"{set_public}"
-            "if ($public) { $_SERVER['HTTPS'] = 'on'; } "
-            f"define('WP_HOME', $public ? 'https://{public}' : 'http://{vip}'); "
-            f"if ($_SERVER['HTTP_HOST'] !== '{vip}') {{ {''.join(map(SWITCH_OFF.format, PASSWORD_SWITCHES))}"
-            f"ob_start(fn($page) => str_replace({links}, $page)); }} "
-        )
-    updates = (
-        "define('WP_AUTO_UPDATE_CORE', 'minor');"
-        if environment.wordpress.internet_access
-        else "define('WP_HTTP_BLOCK_EXTERNAL', true); define('AUTOMATIC_UPDATER_DISABLED', true);"
-    )
-    return f"{names}define('WP_SITEURL', WP_HOME); define('DISALLOW_FILE_EDIT', true); {updates}"
 
 
 def create_secret(environment: Environment) -> dict[str, Any]:
@@ -164,12 +113,19 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
         "startupProbe": STARTUP_PROBE,
         "readinessProbe": READINESS_PROBE,
         "lifecycle": {
-            "postStart": {"exec": {"command": ["php", "-r", WARM_UP.replace("{host}", str(site.vip))]}},
+            "postStart": {"exec": {"command": ["php", "-r", WARM_UP, "--", str(site.vip)]}},
             # Keep serving until all nodes have removed the replica from their routing rules.
             "preStop": {"exec": {"command": ["sleep", "5"]}},
         },
-        "volumeMounts": [{"name": "wordpress-persistent-storage", "mountPath": "/var/www/html"}],
+        "volumeMounts": [
+            {"name": "wordpress-persistent-storage", "mountPath": "/var/www/html"},
+            {"name": "haproof", "mountPath": FOLDER, "readOnly": True},
+        ],
     }
+    volumes = [
+        {"name": "wordpress-persistent-storage", "persistentVolumeClaim": {"claimName": CLAIM}},
+        {"name": "haproof", "configMap": {"name": create_config_map(NAMESPACE)["metadata"]["name"]}},
+    ]
     # A request to an SQL node that has died would wait for minutes. PHP keeps connections to MySQL alive with these
     # settings, and closes them after six seconds without a response.
     settings = {"time": "3", "intvl": "1", "probes": "3"} if environment.ndb.sql_address else {}
@@ -250,9 +206,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
                         "topologySpreadConstraints": [spread],
                         "dnsConfig": RESOLVER,
                         "containers": [container],
-                        "volumes": [
-                            {"name": "wordpress-persistent-storage", "persistentVolumeClaim": {"claimName": CLAIM}}
-                        ],
+                        "volumes": volumes,
                     },
                 },
             },
@@ -262,7 +216,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
 
 @dataclass(frozen=True)
 class SiteDeclared:
-    """Applies the Secret, the Service, the volume and the Deployment."""
+    """Applies the Secret, the ConfigMap, the Service, the volume and the Deployment."""
 
     cluster: Cluster
     name: str = "site declared"
@@ -278,12 +232,12 @@ class SiteDeclared:
         return hashlib.sha256(f"{stored.metadata.uid} {stored.metadata.resource_version}".encode()).hexdigest()[:16]
 
     def _documents(self) -> list[dict[str, Any]]:
-        return create_manifests(self.cluster.environment, self._version())
+        return [create_config_map(NAMESPACE), *create_manifests(self.cluster.environment, self._version())]
 
     def pending(self) -> Sequence[str]:
         """A line for each object that differs."""
         if not self.cluster.exists():
-            return ["apply the site's Secret, Service, volume, claim and Deployment"]
+            return ["apply the site's Secret, ConfigMap, Service, volume, claim and Deployment"]
         return self.cluster.differing([create_secret(self.cluster.environment), *self._documents()])
 
     def list_manual_settings(self) -> Sequence[str]:
@@ -296,6 +250,8 @@ class SiteDeclared:
         if self.cluster.differing([first]):
             retry_until_done("the site's Secret accepted", lambda: self.cluster.apply([first]))
         retry_until_done("the site's objects accepted", lambda: self.cluster.apply(self._documents()))
+        with suppress(ApiException, *UNAVAILABLE):  # they do no harm, and the next change deletes them
+            delete_unused_config_maps(self.cluster, NAMESPACE)
 
 
 def site_pods(cluster: Cluster) -> list[client.V1Pod]:

@@ -15,40 +15,10 @@ from provisioning.action import ActionFailed, Interruption
 from provisioning.actions.site import NAMESPACE, site_pods
 from provisioning.clients.kubernetes import UNAVAILABLE, Cluster
 from provisioning.clients.pods import execute
+from provisioning.php import SOURCES, read_code
 
 INSTALL_TIMEOUT_S = 1200  # a full package has about 3000 files, and the file server syncs each one
 RESULT = "haproof-result:"  # marks our line among those that plugins and PHP print
-# PHP: WordPress queries api.wordpress.org now. `wordpress.internet_access` permits that, whatever the image sets.
-CHECK = """
-$_SERVER['HTTP_HOST'] = $argv[1];
-require '/var/www/html/wp-load.php';
-defined('WP_ACCESSIBLE_HOSTS') || define('WP_ACCESSIBLE_HOSTS', '*.wordpress.org');
-add_filter('http_request_args', fn($request) => ['timeout' => max($request['timeout'], 10)] + $request);
-delete_site_transient('update_core');
-wp_version_check([], true);
-$offers = array_column(array_reverse(get_site_transient('update_core')->updates ?? []), null, 'version');
-"""
-# The offers have no dates. A release is as old as its package.
-LIST_OFFERS = """
-$dates = [];
-foreach ($offers as $version => $offer) {
-    $reply = $offer->response === 'latest' ? [] : wp_remote_head($offer->download, ['redirection' => 3]);
-    $dates[$version] = wp_remote_retrieve_header($reply, 'last-modified');
-}
-$result = ['installed' => $GLOBALS['wp_version'], 'offered' => (object) $dates];
-"""
-# As WordPress's automatic updates do it: with its lock, its maintenance mode and its rollback.
-INSTALL = """
-require_once ABSPATH . 'wp-admin/includes/admin.php';
-require_once ABSPATH . 'wp-admin/includes/class-wp-upgrader.php';
-$skin = new Automatic_Upgrader_Skin();
-$outcome = isset($offers[$argv[2]])
-    ? (new Core_Upgrader($skin))->upgrade($offers[$argv[2]], ['attempt_rollback' => true])
-    : new WP_Error('not_offered', 'api.wordpress.org no longer offers it');
-$result = $outcome === $argv[2] ? '' : (is_wp_error($outcome)
-    ? $outcome->get_error_message() . ' ' . json_encode($outcome->get_error_data())
-    : 'WordPress cannot write its files. ' . implode(' ', $skin->get_upgrade_messages()));
-"""
 
 
 def _parse_version(version: str) -> tuple[int, ...]:
@@ -83,15 +53,15 @@ def _parse_date(text: str) -> datetime | None:
         return None
 
 
-def build_command(php: str, *arguments: str) -> list[str]:
-    """The command that runs `php` after CHECK as the owner of the site's files, and prints its `$result`."""
-    code = f'{CHECK}{php}echo "\\n{RESULT}", json_encode($result), "\\n";'
+def build_command(*arguments: str) -> list[str]:
+    """The command that runs releases.php as the owner of the site's files."""
+    code = read_code(SOURCES / "releases.php")
     return ["setpriv", "--reuid=33", "--regid=33", "--clear-groups", "php", "-r", code, "--", *arguments]
 
 
-def _run_php(cluster: Cluster, php: str, *arguments: str, timeout_s: float = 60) -> Any:
-    """The `$result` of `php` in one replica; all of them have the same files. Raises ActionFailed."""
-    command = build_command(php, str(cluster.environment.wordpress.vip), *arguments)
+def _run_php(cluster: Cluster, *arguments: str, timeout_s: float = 60) -> Any:
+    """The result of releases.php in one replica; all of them have the same files. Raises ActionFailed."""
+    command = build_command(str(cluster.environment.wordpress.vip), *arguments)
     try:
         pods = [pod for pod in site_pods(cluster) if not pod.metadata.deletion_timestamp]
         ready = [pod for pod in pods if any(one.ready for one in pod.status.container_statuses or ())]
@@ -108,7 +78,7 @@ def _run_php(cluster: Cluster, php: str, *arguments: str, timeout_s: float = 60)
 
 def read_releases(cluster: Cluster) -> Releases:
     """Nothing is offered if the site does not reach api.wordpress.org. Raises ActionFailed."""
-    result = _run_php(cluster, LIST_OFFERS)
+    result = _run_php(cluster)
     return Releases(result["installed"], {version: _parse_date(date) for version, date in result["offered"].items()})
 
 
@@ -135,7 +105,7 @@ class SitePatched:
     def apply(self) -> None:
         """Raises ActionFailed with WordPress's reason."""
         for version in read_releases(self.cluster).pending[-1:]:
-            if reason := _run_php(self.cluster, INSTALL, version, timeout_s=INSTALL_TIMEOUT_S):
+            if reason := _run_php(self.cluster, version, timeout_s=INSTALL_TIMEOUT_S):
                 raise ActionFailed(
                     f"cannot update WordPress to {version}; install it in the dashboard below Updates", output=reason
                 )

@@ -28,7 +28,7 @@ from provisioning.target.state import State
 
 CONNECTED_TIMEOUT_S, PUBLIC_TIMEOUT_S, ACCEPTED_TIMEOUT_S = 60, 120, 15
 # XML-RPC accepts passwords, hundreds of them in one request. An Access application guards five paths at most, of all
-# hosts together, so the tunnel refuses this one. The site refuses these passwords too (`site.PASSWORD_SWITCHES`).
+# hosts together, so the tunnel refuses this one. The site refuses these passwords too (php/hosts.php).
 XMLRPC_RULE = IngressRule("", "http_status:403", r"xmlrpc\.php")
 CLOSING_RULE = IngressRule("", "http_status:404")
 

@@ -19,7 +19,6 @@ from environments.roles import Role
 from provisioning.actions.machines import MachineContext, list_creation_actions
 from provisioning.actions.package_keys import UsedSource, require_valid_key
 from provisioning.actions.preparation import apt_source
-from provisioning.actions.site import extra_configuration
 from provisioning.backup.restore import (
     BackupDamaged,
     create_isolation_script,
@@ -33,6 +32,7 @@ from provisioning.backup.settings import create_access_files, write_files
 from provisioning.clients.proxmox import ProxmoxClient
 from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.nodes.texts import SQL_PACKAGES, render
+from provisioning.php import FOLDER, extra_configuration, read_files
 from provisioning.session import Session
 from steps.cluster.growth import delete_vm, find_free_address
 
@@ -128,6 +128,8 @@ def restore(
         restore_files(spare.run, snapshot)
     except BackupDamaged as error:
         raise AssertionError(f"expected a backup that can be restored: {error}") from error
+    spare.check("a folder for haproof's PHP files", f"mkdir -p {FOLDER}")
+    write_files(spare.shell, spare.machine, {f"{FOLDER}/{name}": text for name, text in read_files().items()})
     database_password = secrets.token_hex(12)
     spare.check(
         "the restored site", create_serve_script(environment, extra_configuration(environment), database_password)

@@ -87,7 +87,6 @@ def test_environment_without_public_host_needs_neither_account_nor_tunnel(tmp_pa
     assert list(check_consistency(document)) == []
     assert (environment.edge, environment.helm, environment.with_role(Role.TUNNEL)) == (None, None, ())
     assert "www.example.org" not in extra_configuration(environment)
-    assert "define('WP_HOME', 'http://172.31.0.100')" in extra_configuration(environment)
 
 
 def flatten(value: Any, key: str = "") -> dict[str, Any]:

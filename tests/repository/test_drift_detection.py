@@ -17,6 +17,7 @@ from provisioning.actions.addons import pool_documents
 from provisioning.actions.kubeadm import JoinSecrets, cluster_documents, init_document, join_document
 from provisioning.actions.machines import desired_config
 from provisioning.actions.site import create_manifests, create_secret
+from provisioning.actions.site_files import create_config_map
 from provisioning.clients import cloudflare as account
 from provisioning.target.state import State
 from steps.drift import PARTS
@@ -93,6 +94,7 @@ def test_every_field_of_every_kubernetes_object_is_listed(environment: Environme
     control_plane, secrets = environment.cluster_machines[1], JoinSecrets("token", "sha256:0", "key")
     documents = [
         create_secret(environment),
+        create_config_map("default"),
         *create_manifests(environment, "1"),
         *pool_documents(environment),
         *cluster_documents(environment, "v1.30.4"),

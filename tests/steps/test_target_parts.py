@@ -39,7 +39,6 @@ from provisioning.actions.site import (
     SiteRunning,
     create_manifests,
     create_secret,
-    extra_configuration,
     select_pods_to_move,
     unready_replicas,
 )
@@ -249,36 +248,6 @@ def test_replica_has_time_to_copy_wordpress_to_a_hard_disk(environment: Environm
     """3000 files with five syncs of 25 ms each; the official image never continues an interrupted copy."""
     probe = create_manifests(environment, "1")[-1]["spec"]["template"]["spec"]["containers"][0]["startupProbe"]
     assert probe["periodSeconds"] * probe["failureThreshold"] > 3000 * 5 * 0.025
-
-
-def test_site_keeps_host_name_of_request(environment: Environment) -> None:
-    php = extra_configuration(environment)
-    assert "https://www.example.org" in php
-    assert "http://172.31.0.100" in php
-    # Links in posts that editors wrote at the virtual address, in HTML and in JSON.
-    replacements = (
-        r"['http://172.31.0.100', 'http:\/\/172.31.0.100'], ['https://www.example.org', 'https:\/\/www.example.org']"
-    )
-    assert replacements in php
-
-
-def test_xmlrpc_and_application_passwords_work_only_at_virtual_address(
-    environment: Environment,
-) -> None:
-    _, _, other_hosts = extra_configuration(environment).partition("if ($_SERVER['HTTP_HOST'] !== '172.31.0.100') {")
-    assert "'xmlrpc_enabled'" in other_hosts.partition("}")[0]
-    assert "'wp_is_application_passwords_available'" in other_hosts.partition("}")[0]
-
-
-def test_security_updates_need_internet_access(environment: Environment) -> None:
-    def create_php(*, internet_access: bool) -> str:
-        wordpress = environment.wordpress.model_copy(update={"internet_access": internet_access})
-        return extra_configuration(environment.model_copy(update={"wordpress": wordpress}))
-
-    assert "WP_HTTP_BLOCK_EXTERNAL" in create_php(internet_access=False)
-    assert "WP_HTTP_BLOCK_EXTERNAL" not in create_php(internet_access=True)
-    assert "AUTOMATIC_UPDATER_DISABLED" not in create_php(internet_access=True)
-    assert "define('WP_AUTO_UPDATE_CORE', 'minor')" in create_php(internet_access=True)
 
 
 @pytest.mark.parametrize(

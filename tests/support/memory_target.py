@@ -969,6 +969,7 @@ class FakeCluster:
         return SimpleNamespace(
             read_namespaced_config_map=lambda *_, **__: SimpleNamespace(data=kubeconfigs),
             patch_namespaced_config_map=lambda *_, **__: None,
+            list_namespaced_config_map=lambda *_, **__: SimpleNamespace(items=[]),
             read_namespaced_secret=read_secret,
             read_namespaced_service=read_service,
             list_service_for_all_namespaces=list_services,
@@ -998,7 +999,9 @@ class FakeCluster:
             )
 
         return SimpleNamespace(
-            read_namespaced_deployment=read_deployment, patch_namespaced_daemon_set=lambda *_, **__: None
+            read_namespaced_deployment=read_deployment,
+            list_namespaced_replica_set=lambda *_, **__: SimpleNamespace(items=[]),
+            patch_namespaced_daemon_set=lambda *_, **__: None,
         )
 
 
