@@ -29,6 +29,8 @@ pytest_plugins = [
     "steps.site.database",
     "steps.site.storage",
     "steps.site.wordpress",
+    "steps.site.scripts",
+    "steps.site.hosting",
     "steps.site.edge",
     "steps.cluster.growth",
     "steps.site.restore",

@@ -100,6 +100,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
     }
     memory_mib = min(machine.memory_mib for machine in environment.with_role(Role.WORKER))
     directives = [f"MaxRequestWorkers {min(memory_mib // MIB_PER_PROCESS, PROCESSES_MAX)}", *UPLOAD_LIMITS]
+    directives.append(f"Include {FOLDER}/apache.conf")
     container = {
         "name": NAME,
         "image": site.image,

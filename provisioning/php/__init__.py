@@ -1,4 +1,4 @@
-"""The files that configure PHP and WordPress in the site's replicas, and the settings that they read."""
+"""The files that configure Apache, PHP and WordPress in the site's replicas, and the settings that they read."""
 
 import json
 from pathlib import Path
@@ -8,7 +8,7 @@ from environments.model import Environment
 
 SOURCES = Path(__file__).parent
 FOLDER = "/etc/haproof"  # in the replicas
-SUFFIXES = (".php",)
+SUFFIXES = (".php", ".conf")
 
 
 def read_files() -> dict[str, str]:

@@ -1,6 +1,17 @@
 """All mutations in the order in which they run: those that only a snapshot can undo come last."""
 
-from tests.sabotage.layers import cluster, database, edge, hypervisor, load_balancer, nodes, site, storage, suite
+from tests.sabotage.layers import (
+    cluster,
+    database,
+    edge,
+    hosting,
+    hypervisor,
+    load_balancer,
+    nodes,
+    site,
+    storage,
+    suite,
+)
 
 ALL_MUTATIONS = tuple(
     sorted(
@@ -12,6 +23,7 @@ ALL_MUTATIONS = tuple(
             *database.MUTATIONS,
             *storage.MUTATIONS,
             *site.MUTATIONS,
+            *hosting.MUTATIONS,
             *edge.MUTATIONS,
             *suite.MUTATIONS,
         ),

@@ -12,3 +12,5 @@ LAYERS = frozenset(re.findall(r"^ *(\w+): layer - ", (ROOT / "pytest.ini").read_
 PROMISE = re.compile(r"[PM]\d+")
 # The tags of each scenario by its name, sorted by file.
 SCENARIOS: Mapping[str, frozenset[str]] = {scenario.name: get_tags(scenario) for scenario in list_scenarios(FEATURES)}
+# What a failure of each scenario refutes: its promises, or only itself if it has none.
+CLAIMS = {name: frozenset(filter(PROMISE.fullmatch, tags)) or frozenset({name}) for name, tags in SCENARIOS.items()}

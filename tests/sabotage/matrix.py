@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from common.verdict import Finding, Verdict
-from tests.sabotage.features import SCENARIOS
+from tests.sabotage.features import CLAIMS, SCENARIOS
 from tests.sabotage.mutation import Mutation
 
 SLOW_S = 30  # enough for every mutation that does not wait for a timer
@@ -33,14 +33,14 @@ class MutationResult:
             name: finding.reason
             for name, finding in self.findings.items()
             if finding.verdict is self.mutation.verdict
-            and SCENARIOS[name] & self.mutation.breaks
+            and CLAIMS[name] & self.mutation.breaks
             and re.search(self.mutation.reason_pattern, finding.reason)
         }
 
     @property
     def undetected(self) -> tuple[str, ...]:
         """Promises that the mutation breaks although no scenario failed for them."""
-        return tuple(sorted(self.mutation.breaks.difference(*(SCENARIOS[name] for name in self.detected))))
+        return tuple(sorted(self.mutation.breaks.difference(*(CLAIMS[name] for name in self.detected))))
 
     @property
     def false_alarms(self) -> dict[str, str]:
@@ -48,7 +48,7 @@ class MutationResult:
         return {
             name: f"{finding.verdict}: {finding.reason}"
             for name, finding in self.findings.items()
-            if finding.verdict not in ACCEPTED_VERDICTS and not SCENARIOS[name] & self.mutation.may_fail
+            if finding.verdict not in ACCEPTED_VERDICTS and not CLAIMS[name] & self.mutation.may_fail
         }
 
     @property
@@ -79,6 +79,7 @@ class MutationResult:
 def pick_unrelated_scenarios(mutation: Mutation, seed: int, count: int) -> tuple[str, ...]:
     """Pick scenarios that the mutation must not affect: it breaks none of their promises."""
     unrelated = [name for name, tags in SCENARIOS.items() if "acceptance" in tags and not tags & mutation.may_fail]
+    unrelated = [name for name in unrelated if name not in CLAIMS[name]]  # without a promise, that is unknown
     return tuple(random.Random(f"{seed} {mutation.name}").sample(unrelated, min(count, len(unrelated))))
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from common.verdict import Verdict
 from environments.model import Machine
 from environments.roles import Role
-from tests.sabotage.features import LAYERS, PROMISE, SCENARIOS
+from tests.sabotage.features import CLAIMS, LAYERS, SCENARIOS
 from tests.sabotage.harness import MutationHarness
 
 TargetChange = Callable[[MutationHarness], AbstractContextManager[None]]
@@ -34,8 +34,8 @@ class Mutation:
 
     @property
     def breaks(self) -> frozenset[str]:
-        """The promises of its scenarios."""
-        return frozenset(tag for name in self.scenarios for tag in SCENARIOS[name] if PROMISE.fullmatch(tag))
+        """The promises of its scenarios, and the names of those without a promise."""
+        return frozenset(claim for name in self.scenarios for claim in CLAIMS[name])
 
     @property
     def may_fail(self) -> frozenset[str]:

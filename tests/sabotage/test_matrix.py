@@ -57,6 +57,13 @@ def test_mutation_is_undetected_for_promises_that_did_not_fail() -> None:
     assert MutationResult(mutation, {"No swap": FAILED}).undetected == ("P4",)
 
 
+def test_mutation_of_a_scenario_without_a_promise_must_be_detected_too() -> None:
+    name = "Dumps and logs are not served"
+    mutation = replace(MUTATION, scenarios=(name,))
+    assert MutationResult(mutation, {name: FAILED}).failure == ""
+    assert MutationResult(mutation, {name: Finding(Verdict.PROVEN)}).undetected == (name,)
+
+
 def test_scenarios_that_never_failed_are_listed() -> None:
     acceptance_and_disruptive = {name for name, tags in SCENARIOS.items() if "drill" not in tags}
     assert {*find_scenarios_without_failure([create_result(No_swap=FAILED)])} == acceptance_and_disruptive - {"No swap"}

@@ -19,7 +19,11 @@ STEP_WORDS = ("given", "when", "then")
 QUANTITIES = ("timeout", "delay", "duration", "interval", "latency", "size", "elapsed", "deadline", "age", "period")
 BOUNDS = ("max", "min", "least", "most")
 UNIT = re.compile(r"\b(seconds|milliseconds|minutes|hours|days|bytes|[KMG]iB|pixels)\b", re.IGNORECASE)
-WITHOUT_PROMISE = {"WordPress has its security updates"}  # reported on their own; they refute no promise
+# Reported on their own; they refute no promise.
+WITHOUT_PROMISE = {
+    "WordPress has its security updates",
+    "Dumps and logs are not served",
+}
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
 MAKERS = ("list", "dict", "set", "bytearray", "defaultdict", "deque", "Counter", "OrderedDict")

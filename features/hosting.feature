@@ -1,0 +1,11 @@
+@site
+Feature: What a WordPress expects of its host
+  P7: a visitor gets the same content whichever replica responds. No promise demands the other scenarios: they are
+  reported on their own.
+
+  Rule: Files that are not meant for visitors are not served
+
+    @acceptance
+    Scenario: Dumps and logs are not served
+      Given dumps and logs in the site's content, beside a style sheet
+      Then every replica serves the style sheet, and refuses the others

@@ -1,0 +1,50 @@
+"""What a WordPress expects of its host."""
+
+import secrets
+from dataclasses import dataclass
+
+import requests
+from pytest_bdd import given, then
+
+from steps.assertions import assert_no_failures, failure_unless
+from steps.cluster.pods import Pod
+from steps.site.scripts import TemporaryFiles
+from steps.site.wordpress import ReplicaTunnels
+
+PRIVATE_NAMES = ("debug.log", "error_log", "site.sql", "SITE.SQL.GZ", ".env")
+PUBLIC_NAME = "style.css"
+
+
+@dataclass(frozen=True)
+class WrittenFiles:
+    """The URL paths of files that all contain `text`."""
+
+    text: str
+    public: str
+    private: list[str]
+
+
+@given("dumps and logs in the site's content, beside a style sheet", target_fixture="written_files")
+def write_dumps_and_logs(temporary_files: TemporaryFiles) -> WrittenFiles:
+    """They contain nothing of the site."""
+    text = secrets.token_hex(8)
+    public, *private = temporary_files.write("/wp-content/", text, PUBLIC_NAME, *PRIVATE_NAMES)
+    return WrittenFiles(text, public, private)
+
+
+@then("every replica serves the style sheet, and refuses the others")
+def refuses_dumps_and_logs(
+    written_files: WrittenFiles, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels
+) -> None:
+    """The style sheet shows that the folder itself is served."""
+    failures = {}
+    for replica in replicas:
+        visitor = replica_tunnels.at(replica)
+        reply = visitor.request("GET", written_files.public)
+        lines = failure_unless(reply.text == written_files.text, f"expected {PUBLIC_NAME}, found {reply.status_code}")
+        for name, path in zip(PRIVATE_NAMES, written_files.private, strict=True):
+            status = visitor.request("GET", path).status_code
+            is_refused = status in (requests.codes.forbidden, requests.codes.not_found)
+            lines += failure_unless(is_refused, f"expected {name} to be refused, found status {status}")
+        failures[replica.name] = lines
+    assert_no_failures(failures)

@@ -1,0 +1,55 @@
+"""The site in the lab's image, behind the lab's Cloudflare, for tests with the marker `emulation`."""
+
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from lab.mirror.cache import builds
+from lab.mirror.recipes.wordpress import WordPress
+from lab.paths import Paths
+from provisioning.clients.cloudflare import Account
+from provisioning.edge.publish import AccessDeclared, TunnelDeclared
+from provisioning.target.state import State
+from steps.cluster.pods import Pod
+from steps.site.scripts import DELETE_FOLDERS, ReplicaShell, TemporaryFiles
+from steps.site.wordpress import MARK
+from tests.support.live_edge import cloudflared, live_edge
+from tests.support.live_site import live_site, private_network, use_loopback
+
+REPLICA = Pod("replica", "127.0.0.1", "worker")
+
+
+@pytest.fixture(scope="module")
+def edge(tmp_path_factory):
+    # The builds need this computer's network.
+    cloudflared()
+    builds(Paths.default()).ensure(WordPress(), {}, print)
+    with private_network(), live_edge(tmp_path_factory.mktemp("edge")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def site(edge, tmp_path_factory):
+    environment, folder = use_loopback(edge.environment, edge.state), tmp_path_factory.mktemp("site")
+    account = Account(environment)
+    for action in (AccessDeclared(account, State(folder)), TunnelDeclared(account)):
+        action.apply()
+    with (
+        edge.connector(account.token(account.tunnel())),
+        live_site(environment, folder) as running,
+        mock.patch("steps.site.scripts.execute", running.execute),
+        mock.patch("provisioning.actions.updates.execute", running.execute),
+    ):
+        yield running
+
+
+@pytest.fixture
+def shell(site):
+    return ReplicaShell(SimpleNamespace(environment=site.environment, core=None), REPLICA)
+
+
+@pytest.fixture
+def files(shell):
+    yield TemporaryFiles(shell, f"{MARK}0123")
+    shell.run("sh", "-c", DELETE_FOLDERS)

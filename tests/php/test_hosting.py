@@ -1,0 +1,76 @@
+"""The steps of features/hosting.feature in the lab's image: they pass, and fail when what they watch is broken."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from provisioning.actions import updates
+from provisioning.actions.site import create_manifests
+from steps.cluster.pods import Pod
+from steps.site import hosting
+from steps.site.wordpress import read_page
+
+pytestmark = pytest.mark.emulation
+REPLICAS = (Pod("replica", "127.0.0.1", "worker"),)
+
+
+@pytest.fixture
+def tunnels(site):
+    return SimpleNamespace(at=lambda _, visitor=None: visitor or site.visit())
+
+
+@pytest.fixture
+def container(site):
+    """The declared container. A replica runs with it again after the test."""
+    yield create_manifests(site.environment, "1")[-1]["spec"]["template"]["spec"]["containers"][0]
+    site.replace()
+
+
+def test_site_runs_without_php_errors(site, edge):
+    assert "http://127.0.0.100/" in read_page(site.visit())
+    page = edge.public.get("/").text
+    assert "https://www.example.org/" in page
+    assert "127.0.0.100" not in page
+    assert " in /etc/haproof" not in site.log
+
+
+def test_warm_up_requests_the_front_page(site):
+    container = create_manifests(site.environment, "1")[-1]["spec"]["template"]["spec"]["containers"][0]
+    before = site.log.count('"GET / HTTP')
+    assert site.execute(None, "", "", container["lifecycle"]["postStart"]["exec"]["command"]).exit_code == 0
+    assert site.log.count('"GET / HTTP') > before
+
+
+@pytest.mark.parametrize(("arguments", "result"), [((), '"offered":{}'), (("99.0",), "no longer offers it")])
+def test_updater_has_a_result_without_offers(site, arguments, result):
+    output = site.execute(None, "", "", updates.build_command("127.0.0.100", *arguments)).stdout
+    assert result in output.partition(updates.RESULT)[2]
+
+
+def test_dumps_and_logs_scenario(site, files, tunnels, container):
+    written = hosting.write_dumps_and_logs(files)
+    hosting.refuses_dumps_and_logs(written, REPLICAS, tunnels)
+    site.replace(args=container["args"][:-2])
+    with pytest.raises(AssertionError, match=r"expected debug\.log to be refused, found status 200"):
+        hosting.refuses_dumps_and_logs(written, REPLICAS, tunnels)
+
+
+def test_only_dumps_and_logs_are_refused_in_any_spelling(site, edge, files):
+    private = [
+        "a.sql.tar.gz",
+        "a.sql.zip",
+        "a.sql~",
+        "debug.log.1",
+        "debug.log-20260101.gz",
+        "php_errorlog",
+        "a.wpress",
+    ]
+    private += ["backup_2026-01-01-0000_Site_0123456789ab-db.gz", "a.sqlite"]
+    public = ["catalog.pdf", "changelog.txt", "a.log.png", "mode.sql.js", "sql", "blog", "photos.zip", "dialog.gz"]
+    files.write("/wp-content/", "Require all granted\n", ".htaccess")
+    paths = files.write("/wp-content/", "text", *private, *public)
+    statuses = {path.rpartition("/")[2]: edge.public.get(path).status for path in paths}
+    assert statuses == dict.fromkeys(private, 403) | dict.fromkeys(public, 200)
+    path = paths[0]
+    for spelling in (f"/{path}", f"/x/..{path}", f"{path}?a.css", f"{path}/a.css", path.replace(".sql", "%2Esq%6c")):
+        assert edge.public.get(spelling).text != "text", spelling

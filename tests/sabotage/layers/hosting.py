@@ -1,0 +1,33 @@
+"""Mutations of what a WordPress expects of its host."""
+
+import json
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from provisioning.actions.site import NAME, create_manifests
+from tests.sabotage.harness import MutationHarness
+from tests.sabotage.layers.site import patch_pods
+from tests.sabotage.mutation import Mutation, TargetChange
+
+
+def change_container(field: str, change: Callable[[Any], Any]) -> TargetChange:
+    """Change a field of the replicas' container; `change` gets the declared value."""
+
+    def apply(harness: MutationHarness) -> AbstractContextManager[None]:
+        declared = create_manifests(harness.environment, "")[-1]["spec"]["template"]["spec"]["containers"][0][field]
+        patches = (json.dumps({"containers": [{"name": NAME, field: value}]}) for value in (change(declared), declared))
+        return patch_pods(*patches)(harness)
+
+    return apply
+
+
+MUTATIONS = (
+    Mutation(
+        "apache-as-in-the-image",
+        ("Dumps and logs are not served",),
+        "expected debug.log to be refused, found status 200",
+        change_container("args", lambda args: args[:-2]),
+        may=("P3", "P4", "P7", "P9", "P10"),  # the Deployment is not as declared, and /wp-admin leads to HTTP
+    ),
+)
