@@ -9,3 +9,10 @@ Feature: What a WordPress expects of its host
     Scenario: Dumps and logs are not served
       Given dumps and logs in the site's content, beside a style sheet
       Then every replica serves the style sheet, and refuses the others
+
+  Rule: Replicas are one host for plugins
+
+    @acceptance @P7
+    Scenario: A PHP session goes on at every replica
+      Given a page that counts a visitor's requests in a PHP session
+      Then the count goes on from replica to replica

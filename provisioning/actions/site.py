@@ -97,6 +97,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
         "WORDPRESS_DB_NAME": site.database,
         "WORDPRESS_DB_USER": site.database_user,
         "WORDPRESS_CONFIG_EXTRA": extra_configuration(environment),
+        "PHP_INI_SCAN_DIR": f":{FOLDER}",  # the empty entry stands for the image's own folder
     }
     memory_mib = min(machine.memory_mib for machine in environment.with_role(Role.WORKER))
     directives = [f"MaxRequestWorkers {min(memory_mib // MIB_PER_PROCESS, PROCESSES_MAX)}", *UPLOAD_LIMITS]
@@ -105,6 +106,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
         "name": NAME,
         "image": site.image,
         "imagePullPolicy": "IfNotPresent",
+        "command": ["sh", f"{FOLDER}/start.sh"],
         "args": ["apache2-foreground", *(word for directive in directives for word in ("-c", directive))],
         "env": [
             *({"name": name, "value": value} for name, value in variables.items()),

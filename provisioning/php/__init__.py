@@ -8,7 +8,7 @@ from environments.model import Environment
 
 SOURCES = Path(__file__).parent
 FOLDER = "/etc/haproof"  # in the replicas
-SUFFIXES = (".php", ".conf")
+SUFFIXES = (".php", ".conf", ".ini", ".sh")
 
 
 def read_files() -> dict[str, str]:

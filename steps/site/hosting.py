@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import requests
 from pytest_bdd import given, then
 
+from provisioning.clients.wordpress import summarize_page
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod
 from steps.site.scripts import TemporaryFiles
@@ -47,4 +48,24 @@ def refuses_dumps_and_logs(
             is_refused = status in (requests.codes.forbidden, requests.codes.not_found)
             lines += failure_unless(is_refused, f"expected {name} to be refused, found status {status}")
         failures[replica.name] = lines
+    assert_no_failures(failures)
+
+
+@given("a page that counts a visitor's requests in a PHP session", target_fixture="session_page")
+def serve_session_page(temporary_files: TemporaryFiles) -> str:
+    """The page's path."""
+    return temporary_files.serve("session.php")
+
+
+@then("the count goes on from replica to replica")
+def session_goes_on(session_page: str, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels) -> None:
+    """The last request goes to the first replica again, which must not use an old copy of the session."""
+    visitor, failures = None, {}
+    for number, replica in enumerate((*replicas, replicas[0]), 1):
+        visitor = replica_tunnels.at(replica, visitor)
+        reply = visitor.request("GET", session_page + ("?end" if number > len(replicas) else ""))
+        failures[f"request {number}, to {replica.name}"] = failure_unless(
+            reply.text == str(number),
+            f"expected the session to count {number}, found status {reply.status_code}: {summarize_page(reply.text)}",
+        )
     assert_no_failures(failures)

@@ -74,3 +74,23 @@ def test_only_dumps_and_logs_are_refused_in_any_spelling(site, edge, files):
     path = paths[0]
     for spelling in (f"/{path}", f"/x/..{path}", f"{path}?a.css", f"{path}/a.css", path.replace(".sql", "%2Esq%6c")):
         assert edge.public.get(spelling).text != "text", spelling
+
+
+def test_sessions_scenario_with_a_new_replica_for_each_request(site, files, container):
+    def replace_replica(**changes):
+        return SimpleNamespace(at=lambda _, visitor: site.replace(**changes) or visitor or site.visit())
+
+    page = hosting.serve_session_page(files)
+    hosting.session_goes_on(page, REPLICAS, replace_replica())
+    assert not list((site.volume / ".haproof-sessions").iterdir())
+    without_settings = [variable for variable in container["env"] if variable["name"] != "PHP_INI_SCAN_DIR"]
+    with pytest.raises(AssertionError, match="expected the session to count 2, found status 200: 1"):
+        hosting.session_goes_on(page, REPLICAS, replace_replica(env=without_settings))
+
+
+def test_session_files_are_not_served(site, files):
+    visitor = site.visit()
+    visitor.request("GET", hosting.serve_session_page(files))
+    path = f".haproof-sessions/sess_{visitor.session.cookies['PHPSESSID']}"
+    assert (site.volume / path).exists()
+    assert visitor.request("GET", f"/{path}").status_code == 403

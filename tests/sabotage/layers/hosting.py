@@ -7,8 +7,10 @@ from typing import Any
 
 from provisioning.actions.site import NAME, create_manifests
 from tests.sabotage.harness import MutationHarness
-from tests.sabotage.layers.site import patch_pods
+from tests.sabotage.layers.site import EMPTY_DIR, NO_EMPTY_DIR, UPLOADS, patch_pods
 from tests.sabotage.mutation import Mutation, TargetChange
+
+SESSIONS = "/var/www/html/.haproof-sessions"
 
 
 def change_container(field: str, change: Callable[[Any], Any]) -> TargetChange:
@@ -29,5 +31,12 @@ MUTATIONS = (
         "expected debug.log to be refused, found status 200",
         change_container("args", lambda args: args[:-2]),
         may=("P3", "P4", "P7", "P9", "P10"),  # the Deployment is not as declared, and /wp-admin leads to HTTP
+    ),
+    Mutation(
+        "sessions-on-the-pods-disk",
+        ("A PHP session goes on at every replica",),
+        "expected the session to count 2, found status 200: 1",
+        patch_pods(EMPTY_DIR.replace(UPLOADS, SESSIONS), NO_EMPTY_DIR.replace(UPLOADS, SESSIONS)),
+        may=("P3", "P4"),  # the Deployment is not as declared
     ),
 )

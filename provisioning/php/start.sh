@@ -1,0 +1,13 @@
+#!/bin/sh
+# The command of a replica: prepares the shared volume, then runs the image's own entrypoint with the arguments.
+set -eu
+
+volume=/var/www/html
+
+# With root_squash, the file server does not let root write.
+as_site() {
+    setpriv --reuid=www-data --regid=www-data --clear-groups "$@"
+}
+
+as_site mkdir -p -m 700 $volume/.haproof-sessions
+exec docker-entrypoint.sh "$@"
