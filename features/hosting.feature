@@ -16,3 +16,8 @@ Feature: What a WordPress expects of its host
     Scenario: A PHP session goes on at every replica
       Given a page that counts a visitor's requests in a PHP session
       Then the count goes on from replica to replica
+
+    @acceptance
+    Scenario: A scheduled post is published without visitors
+      When a post is scheduled for now
+      Then it is published although no page is requested

@@ -51,9 +51,9 @@ PROCESSES_MAX, MIB_PER_PROCESS = 150, 100
 UPLOAD_LIMITS = ("php_value upload_max_filesize 16M", "php_value post_max_size 20M")
 FAILURE_REASONS = {"FailedMount", "FailedScheduling", "Failed", "BackOff", "FailedCreatePodSandBox"}
 REVISION = "deployment.kubernetes.io/revision"  # an annotation of Deployments and their ReplicaSets
-# A page at the public host starts WordPress's scheduled work with a request to that name, and waits for the resolver
-# whatever the request's timeout is: 20 s with the defaults of resolv.conf(5) while CoreDNS is down. With ndots 1, names
-# with a dot are not searched in the cluster's domains, which the site does not need.
+# A page that sends a request to another host waits for the resolver whatever the request's timeout is: 20 s with the
+# defaults of resolv.conf(5) while CoreDNS is down. With ndots 1, names with a dot are not searched in the cluster's
+# domains, which the site does not need.
 RESOLVER = {
     "options": [
         {"name": "timeout", "value": "1"},
@@ -98,6 +98,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
         "WORDPRESS_DB_USER": site.database_user,
         "WORDPRESS_CONFIG_EXTRA": extra_configuration(environment),
         "PHP_INI_SCAN_DIR": f":{FOLDER}",  # the empty entry stands for the image's own folder
+        "HAPROOF_HOST": environment.edge.public_host if environment.edge else str(site.vip),  # for scheduler.php
     }
     memory_mib = min(machine.memory_mib for machine in environment.with_role(Role.WORKER))
     directives = [f"MaxRequestWorkers {min(memory_mib // MIB_PER_PROCESS, PROCESSES_MAX)}", *UPLOAD_LIMITS]

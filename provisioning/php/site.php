@@ -7,6 +7,7 @@ require_once __DIR__ . '/hooks.php';
 require_once __DIR__ . '/hosts.php';
 
 define('DISALLOW_FILE_EDIT', true);
+define('DISABLE_WP_CRON', true); // scheduler.php starts scheduled work, and no visitor waits for that
 if (setting('internet_access')) {
     define('WP_AUTO_UPDATE_CORE', 'minor');
 } else {

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The command of a replica: prepares the shared volume, then runs the image's own entrypoint with the arguments.
+# The command of a replica: prepares the shared volume, starts the scheduler, and runs the image's entrypoint.
 set -eu
 
 volume=/var/www/html
@@ -10,4 +10,5 @@ as_site() {
 }
 
 as_site mkdir -p -m 700 $volume/.haproof-sessions
+as_site php /etc/haproof/scheduler.php &
 exec docker-entrypoint.sh "$@"

@@ -1,19 +1,24 @@
 """What a WordPress expects of its host."""
 
 import secrets
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import requests
-from pytest_bdd import given, then
+from pytest_bdd import given, then, when
 
+from common.poll import DeadlineExceeded, NotYet, poll
 from provisioning.clients.wordpress import summarize_page
+from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod
-from steps.site.scripts import TemporaryFiles
-from steps.site.wordpress import ReplicaTunnels
+from steps.site.scripts import ReplicaShell, TemporaryFiles
+from steps.site.wordpress import MARK, ReplicaTunnels
 
 PRIVATE_NAMES = ("debug.log", "error_log", "site.sql", "SITE.SQL.GZ", ".env")
 PUBLIC_NAME = "style.css"
+# Usually it takes one check of scheduler.php. After other work that was running, the scheduler retries in a minute.
+PUBLISHED_TIMEOUT_S = 90
 
 
 @dataclass(frozen=True)
@@ -69,3 +74,32 @@ def session_goes_on(session_page: str, replicas: tuple[Pod, ...], replica_tunnel
             f"expected the session to count {number}, found status {reply.status_code}: {summarize_page(reply.text)}",
         )
     assert_no_failures(failures)
+
+
+@when("a post is scheduled for now", target_fixture="scheduled_post")
+def schedule_post(replica_shell: ReplicaShell, leftovers_deleted: None) -> Iterator[int]:
+    """The id of a post that no page shows; it is deleted after the scenario."""
+    title = f"{MARK}{secrets.token_hex(8)}"
+    post = int(replica_shell.run_php("schedule.php", title))
+    assert post, "expected WordPress to save a post, found none saved"
+    yield post
+    replica_shell.run_php("schedule.php", title, str(post))
+
+
+@then("it is published although no page is requested")
+def is_published(scheduled_post: int, target: Session) -> None:
+    """Reads the database only."""
+    posts = f"`{target.environment.wordpress.database}`.wp_posts"
+
+    def has_status_publish() -> bool:
+        rows = target.database.query(f"SELECT post_status FROM {posts} WHERE ID = {scheduled_post}")
+        if rows != [("publish",)]:
+            raise NotYet(f"the status {rows[0][0]}" if rows else "no such post")
+        return True
+
+    try:
+        poll("the scheduled post", has_status_publish, timeout_s=PUBLISHED_TIMEOUT_S, interval_s=1)
+    except DeadlineExceeded as error:
+        raise AssertionError(
+            f"expected the post to be published within {PUBLISHED_TIMEOUT_S} s, found {error.last_state}"
+        ) from error

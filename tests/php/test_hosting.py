@@ -1,5 +1,6 @@
 """The steps of features/hosting.feature in the lab's image: they pass, and fail when what they watch is broken."""
 
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,7 @@ from provisioning.actions.site import create_manifests
 from steps.cluster.pods import Pod
 from steps.site import hosting
 from steps.site.wordpress import read_page
+from tests.support.live_site import query
 
 pytestmark = pytest.mark.emulation
 REPLICAS = (Pod("replica", "127.0.0.1", "worker"),)
@@ -94,3 +96,16 @@ def test_session_files_are_not_served(site, files):
     path = f".haproof-sessions/sess_{visitor.session.cookies['PHPSESSID']}"
     assert (site.volume / path).exists()
     assert visitor.request("GET", f"/{path}").status_code == 403
+
+
+def test_scheduled_post_scenario(site, shell, container, monkeypatch):
+    target = SimpleNamespace(environment=site.environment, database=SimpleNamespace(query=lambda sql: list(query(sql))))
+    schedule = contextmanager(hosting.schedule_post)
+    with schedule(shell, None) as post:
+        hosting.is_published(post, target)
+    assert not query(f"SELECT 1 FROM wp_posts WHERE ID = {post}")
+    site.replace(command=None)
+    monkeypatch.setattr(hosting, "PUBLISHED_TIMEOUT_S", 13)
+    with schedule(shell, None) as post, pytest.raises(AssertionError, match="found the status future"):
+        hosting.is_published(post, target)
+    assert "publish_future_post" not in query("SELECT option_value FROM wp_options WHERE option_name = 'cron'")[0][0]

@@ -23,6 +23,7 @@ UNIT = re.compile(r"\b(seconds|milliseconds|minutes|hours|days|bytes|[KMG]iB|pix
 WITHOUT_PROMISE = {
     "WordPress has its security updates",
     "Dumps and logs are not served",
+    "A scheduled post is published without visitors",
 }
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)

@@ -39,4 +39,11 @@ MUTATIONS = (
         patch_pods(EMPTY_DIR.replace(UPLOADS, SESSIONS), NO_EMPTY_DIR.replace(UPLOADS, SESSIONS)),
         may=("P3", "P4"),  # the Deployment is not as declared
     ),
+    Mutation(
+        "no-scheduler",
+        ("A scheduled post is published without visitors",),
+        "expected the post to be published within .*, found the status future",
+        change_container("command", lambda _: None),
+        may=("P3", "P4", "P7"),  # the Deployment is not as declared
+    ),
 )
