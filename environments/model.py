@@ -399,6 +399,31 @@ class WordPress(Section):
         return value
 
 
+class Mail(Section):
+    """The SMTP server through which the site sends e-mail."""
+
+    host: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9.-]*$", description="its name or IPv4 address")]
+    port: Annotated[Port, Field(description="its port; usually 465 with `tls`", examples=[465])] = 587
+    security: Annotated[
+        Literal["starttls", "tls", "none"],
+        Field(description="how the connection is encrypted; the certificate is always verified", examples=["tls"]),
+    ] = "starttls"
+    user: Annotated[str | None, Field(min_length=1, description="login name; no login if absent")] = None
+    password: Annotated[SecretRef | None, Field(description="its password, or an app password")] = None
+    sender: Annotated[Email, Field(description="address that e-mails come from; the server must permit it")]
+    ca: Annotated[str | None, Field(description="CA file for the server's certificate; the image's CAs if absent")] = (
+        None
+    )
+
+    @model_validator(mode="after")
+    def _has_a_safe_login(self) -> Self:
+        if (self.user is None) is not (self.password is None):
+            raise ValueError("expected both user and password, or neither")
+        if self.password and self.security == "none":
+            raise ValueError('the password would travel unencrypted; set security to "starttls" or "tls"')
+        return self
+
+
 class Period(StrEnum):
     """How often backups are made, and how old ones are thinned out."""
 
@@ -739,6 +764,7 @@ class Environment(Section):
     ndb: Annotated[Ndb, Field(description="database")]
     nfs: Annotated[Nfs, Field(description="file server")]
     wordpress: Annotated[WordPress, Field(description="the site")]
+    mail: Annotated[Mail | None, Field(description="if absent, the site sends no e-mail without a plugin")] = None
     backup: Annotated[Backup | None, Field(description="if absent, no backups of the site are made")] = None
     machine_backups: Annotated[
         MachineBackups | None, Field(description="if absent, Proxmox VE makes no backups of the machines")

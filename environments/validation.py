@@ -312,6 +312,7 @@ def check_files(environment: Environment) -> Iterator[InvalidSetting]:
     for key, file in (
         ("hypervisor.ca", environment.hypervisor.ca),
         ("edge.ca", edge.ca if edge else None),
+        ("mail.ca", environment.mail.ca if environment.mail else None),
         ("edge.imap.ca", edge.imap.ca if edge and edge.imap else None),
     ):
         if file:

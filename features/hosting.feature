@@ -21,3 +21,8 @@ Feature: What a WordPress expects of its host
     Scenario: A scheduled post is published without visitors
       When a post is scheduled for now
       Then it is published although no page is requested
+
+    @acceptance
+    Scenario: The site sends e-mail
+      Given a site with a mail server
+      Then the server accepts an e-mail of the site to its administrator

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from common.poll import poll
-from lab import backups, edge, wordpress_org
+from lab import backups, edge, smtp, wordpress_org
 from lab.api import server
 from lab.api.app import create_app
 from lab.api.auth import Auth
@@ -201,6 +201,7 @@ class Supervisor:
             _listen(MIRROR_PORT) as mirror_socket,
             _listen(backups.PORT) as backups_socket,
             _listen(wordpress_org.PORT, wordpress_org.ADDRESS) as releases_socket,
+            _listen(smtp.PORT, edge.ADDRESS) as smtp_socket,
             ExitStack() as cleanup,
         ):
             edge_sockets = [
@@ -250,6 +251,11 @@ class Supervisor:
                     descriptors=(releases_socket.fileno(),),
                 ),
                 Child("mail", mail.argv),
+                Child(
+                    "smtp",
+                    [sys.executable, "-m", "lab.smtp", str(paths.state), str(mail.maildir), str(smtp_socket.fileno())],
+                    descriptors=(smtp_socket.fileno(),),
+                ),
                 Child("registry", ["docker-registry", "serve", str(registry)]),
                 Child(
                     "edge",

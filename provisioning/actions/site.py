@@ -17,11 +17,16 @@ from environments.model import Environment
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.addons import replace_pods, retry_until_done
-from provisioning.actions.site_files import create_config_map, delete_unused_config_maps
+from provisioning.actions.site_files import (
+    create_config_map,
+    delete_unused_config_maps,
+    list_mail_items,
+    read_mail_secrets,
+)
 from provisioning.actions.sql_node import PORT, Database
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
-from provisioning.php import FOLDER, SOURCES, read_code
+from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, read_code
 from provisioning.php import extra_configuration as extra_configuration  # noqa: PLC0414 - its former place
 
 NAMESPACE = "default"
@@ -77,13 +82,13 @@ SWITCH_OFF = "$GLOBALS['wp_filter']['{}'][PHP_INT_MAX][] = ['function' => '__ret
 
 
 def create_secret(environment: Environment) -> dict[str, Any]:
-    """The Secret with the database's password, in clear text."""
-    password = environment.wordpress.database_password.reveal()
+    """The Secret with the passwords of database and mail server, in clear text; raises ActionFailed."""
+    values = {"password": environment.wordpress.database_password.reveal().encode(), **read_mail_secrets(environment)}
     return {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": SECRET, "namespace": NAMESPACE},
-        "data": {"password": base64.b64encode(password.encode()).decode()},
+        "data": {key: base64.b64encode(value).decode() for key, value in values.items()},
     }
 
 
@@ -103,6 +108,17 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
     memory_mib = min(machine.memory_mib for machine in environment.with_role(Role.WORKER))
     directives = [f"MaxRequestWorkers {min(memory_mib // MIB_PER_PROCESS, PROCESSES_MAX)}", *UPLOAD_LIMITS]
     directives.append(f"Include {FOLDER}/apache.conf")
+    volumes: list[dict[str, Any]] = [
+        {"name": "wordpress-persistent-storage", "persistentVolumeClaim": {"claimName": CLAIM}},
+        {"name": "haproof", "configMap": {"name": create_config_map(NAMESPACE)["metadata"]["name"]}},
+    ]
+    mounts: list[dict[str, Any]] = [
+        {"name": "wordpress-persistent-storage", "mountPath": "/var/www/html"},
+        {"name": "haproof", "mountPath": FOLDER, "readOnly": True},
+    ]
+    if items := list_mail_items(environment):
+        volumes.append({"name": "mail", "secret": {"secretName": SECRET, "items": items}})
+        mounts.append({"name": "mail", "mountPath": MAIL_FOLDER, "readOnly": True})
     container = {
         "name": NAME,
         "image": site.image,
@@ -121,15 +137,8 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
             # Keep serving until all nodes have removed the replica from their routing rules.
             "preStop": {"exec": {"command": ["sleep", "5"]}},
         },
-        "volumeMounts": [
-            {"name": "wordpress-persistent-storage", "mountPath": "/var/www/html"},
-            {"name": "haproof", "mountPath": FOLDER, "readOnly": True},
-        ],
+        "volumeMounts": mounts,
     }
-    volumes = [
-        {"name": "wordpress-persistent-storage", "persistentVolumeClaim": {"claimName": CLAIM}},
-        {"name": "haproof", "configMap": {"name": create_config_map(NAMESPACE)["metadata"]["name"]}},
-    ]
     # A request to an SQL node that has died would wait for minutes. PHP keeps connections to MySQL alive with these
     # settings, and closes them after six seconds without a response.
     settings = {"time": "3", "intvl": "1", "probes": "3"} if environment.ndb.sql_address else {}

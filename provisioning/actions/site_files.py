@@ -1,9 +1,12 @@
-"""The ConfigMap with the files of `provisioning.php`."""
+"""The files that replicas mount: the ConfigMap with those of `provisioning.php`, and the secrets of the mail server."""
 
 import hashlib
 import json
+from pathlib import Path
 from typing import Any
 
+from environments.model import Environment
+from provisioning.action import ActionFailed
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.php import read_files
 
@@ -40,3 +43,23 @@ def delete_unused_config_maps(cluster: Cluster, namespace: str) -> None:
     for stored in cluster.core.list_namespaced_config_map(namespace, label_selector=LABEL, **timeout).items:
         if stored.metadata.name not in used:
             cluster.core.delete_namespaced_config_map(stored.metadata.name, namespace, **timeout)
+
+
+def list_mail_items(environment: Environment) -> list[dict[str, str]]:
+    """The keys of `read_mail_secrets`, with the names of their files in a replica."""
+    mail = environment.mail
+    declared = {"password": mail.password, "ca.pem": mail.ca} if mail else {}
+    return [{"key": f"mail-{name}", "path": name} for name, value in declared.items() if value]
+
+
+def read_mail_secrets(environment: Environment) -> dict[str, bytes]:
+    """The mail server's password and CA, by their keys in the site's Secret; raises ActionFailed."""
+    mail, values = environment.mail, {}
+    if mail and mail.password:
+        values["mail-password"] = mail.password.reveal().encode()
+    if mail and mail.ca:
+        try:
+            values["mail-ca.pem"] = Path(mail.ca).read_bytes()
+        except OSError as error:
+            raise ActionFailed(f"mail.ca: {mail.ca} cannot be read ({error.strerror})") from error
+    return values

@@ -8,6 +8,7 @@ from environments.model import Environment
 
 SOURCES = Path(__file__).parent
 FOLDER = "/etc/haproof"  # in the replicas
+MAIL_FOLDER = "/etc/haproof-mail"  # has the secrets that mail.php reads
 SUFFIXES = (".php", ".conf", ".ini", ".sh")
 
 
@@ -27,11 +28,12 @@ def read_code(path: Path) -> str:
 
 def create_settings(environment: Environment) -> dict[str, Any]:
     """What `setting()` of hooks.php returns. It has no secrets. The first of `hosts` is the public host."""
-    site, edge = environment.wordpress, environment.edge
+    site, edge, mail = environment.wordpress, environment.edge, environment.mail
     return {
         "vip": str(site.vip),
         "hosts": [edge.public_host, *edge.former_hosts] if edge else [],
         "internet_access": site.internet_access,
+        "mail": mail.model_dump(include={"host", "port", "security", "user", "sender"}) if mail else None,
     }
 
 

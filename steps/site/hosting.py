@@ -8,6 +8,8 @@ import requests
 from pytest_bdd import given, then, when
 
 from common.poll import DeadlineExceeded, NotYet, poll
+from common.verdict import NotApplicable
+from environments.model import Environment
 from provisioning.clients.wordpress import summarize_page
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -103,3 +105,17 @@ def is_published(scheduled_post: int, target: Session) -> None:
         raise AssertionError(
             f"expected the post to be published within {PUBLISHED_TIMEOUT_S} s, found {error.last_state}"
         ) from error
+
+
+@given("a site with a mail server")
+def declared_mail(environment: Environment) -> None:
+    """Raises NotApplicable if the environment declares none."""
+    if environment.mail is None:
+        raise NotApplicable("the environment has no [mail], so the site sends no e-mail unless a plugin does")
+
+
+@then("the server accepts an e-mail of the site to its administrator")
+def sends_mail(replica_shell: ReplicaShell, environment: Environment) -> None:
+    """Sent by `wp_mail`, as forms and password resets are. Whether it arrives is up to the server."""
+    reason = replica_shell.run_php("mail.php", environment.wordpress.admin_email)
+    assert not reason, f"expected the mail server to accept an e-mail, found: {reason}"

@@ -130,10 +130,10 @@ def restore(
         raise AssertionError(f"expected a backup that can be restored: {error}") from error
     spare.check("a folder for haproof's PHP files", f"mkdir -p {FOLDER}")
     write_files(spare.shell, spare.machine, {f"{FOLDER}/{name}": text for name, text in read_files().items()})
+    # The copy must not write to the site's users.
+    configuration = extra_configuration(environment.model_copy(update={"mail": None}))
     database_password = secrets.token_hex(12)
-    spare.check(
-        "the restored site", create_serve_script(environment, extra_configuration(environment), database_password)
-    )
+    spare.check("the restored site", create_serve_script(environment, configuration, database_password))
     opened, failures = parse_opened(spare.check("its newest pages", create_open_script(environment)))
     restored = Restored(opened, failures, (now - snapshot.time).total_seconds(), time.monotonic() - started_s)
     folder = evidence_folder / "restore"

@@ -447,6 +447,8 @@ def no_password(cluster: Cluster, environment: Environment) -> None:
     """Neither as plain text nor in base64."""
     site = environment.wordpress
     passwords = {"database's": site.database_password.reveal(), "administrator's": site.admin_password.reveal()}
+    if environment.mail and environment.mail.password:
+        passwords["mail server's"] = environment.mail.password.reveal()
     forms = {whose: (password, base64.b64encode(password.encode()).decode()) for whose, password in passwords.items()}
     assert_no_failures(
         {

@@ -45,6 +45,7 @@ MAY_DIFFER = (
     "ndb.parameters.MaxNoOfConcurrentOperations",
     "ndb.parameters.SharedGlobalMemory",
     "*password",
+    "mail.*",
     "backup.repository",
     "machine_backups.storage",
     "helm.repositories.bitnami",
@@ -126,6 +127,9 @@ def test_lab_and_seed_differ_only_in_permitted_keys() -> None:
 @pytest.mark.parametrize(
     ("old", "new", "key", "expected"),
     [
+        ("[mail]", '[mail]\nsecurity = "none"', "mail", "would travel unencrypted"),
+        ('\nuser = "editor@example.org"', "", "mail", "both user and password"),
+        ('host = "198.51.100.1"', 'host = "a;b:25"', "mail.host", "pattern"),
         ("[ndb]", "[ndb]\nreplica = 3", "ndb.replica", "unknown key"),
         ('"rest:http://172.31.0.1:8100/"', '"sftp:backup@nas:/site"', "backup", "expected private_key and host_key"),
         ("rest:http://", "rest:http://me:secret@", "backup.repository", "set backup.variables.RESTIC_REPOSITORY"),
@@ -349,7 +353,7 @@ def test_unusable_file_is_an_error_of_its_key(
     damage(path)
     with pytest.raises(EnvironmentInvalid) as raised:
         require_files(load_environment(environment_file), environment_file)
-    (error,) = raised.value.errors
+    (error,) = (error for error in raised.value.errors if error.key != "mail.ca")  # it names the same CA
     assert (error.key, str(path) in error.message, expected in error.message) == (key, True, True), error
 
 

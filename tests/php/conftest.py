@@ -15,7 +15,7 @@ from steps.cluster.pods import Pod
 from steps.site.scripts import DELETE_FOLDERS, ReplicaShell, TemporaryFiles
 from steps.site.wordpress import MARK
 from tests.support.live_edge import cloudflared, live_edge
-from tests.support.live_site import live_site, private_network, use_loopback
+from tests.support.live_site import live_site, private_network, run_mail_server, use_loopback
 
 REPLICA = Pod("replica", "127.0.0.1", "worker")
 
@@ -30,7 +30,13 @@ def edge(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def site(edge, tmp_path_factory):
+def inbox(edge):
+    with run_mail_server(edge.state) as folder:
+        yield folder
+
+
+@pytest.fixture(scope="module")
+def site(edge, inbox, tmp_path_factory):
     environment, folder = use_loopback(edge.environment, edge.state), tmp_path_factory.mktemp("site")
     account = Account(environment)
     for action in (AccessDeclared(account, State(folder)), TunnelDeclared(account)):

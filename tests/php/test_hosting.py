@@ -1,15 +1,20 @@
 """The steps of features/hosting.feature in the lab's image: they pass, and fail when what they watch is broken."""
 
+import email
+import email.policy
 from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
 
+from chaos.record.ledger import PREFIX
 from provisioning.actions import updates
 from provisioning.actions.site import create_manifests
+from provisioning.php import extra_configuration
 from steps.cluster.pods import Pod
 from steps.site import hosting
 from steps.site.wordpress import read_page
+from tests.sabotage.layers.hosting import WRONG_MAIL_PASSWORD
 from tests.support.live_site import query
 
 pytestmark = pytest.mark.emulation
@@ -109,3 +114,57 @@ def test_scheduled_post_scenario(site, shell, container, monkeypatch):
     with schedule(shell, None) as post, pytest.raises(AssertionError, match="found the status future"):
         hosting.is_published(post, target)
     assert "publish_future_post" not in query("SELECT option_value FROM wp_options WHERE option_name = 'cron'")[0][0]
+
+
+@pytest.fixture
+def read_new_mail(site, inbox):
+    before = set(inbox.iterdir())
+    return lambda: [
+        email.message_from_bytes(path.read_bytes(), policy=email.policy.default) for path in {*inbox.iterdir()} - before
+    ]
+
+
+@pytest.fixture
+def admin(site):
+    client, settings = site.visit(), site.environment.wordpress
+    client.log_in(settings.admin_user, settings.admin_password.reveal())
+    return client
+
+
+def test_mail_scenario(site, shell, read_new_mail):
+    hosting.sends_mail(shell, site.environment)
+    (message,) = read_new_mail()
+    assert (message["To"], message["Return-Path"]) == ("editor@example.org", "<site@example.org>")
+    assert message["From"].addresses[0].addr_spec == "site@example.org"
+    assert "https://www.example.org/" in message.get_content()
+    assert "127.0.0.100" not in str(message)
+    with site.plugin(WRONG_MAIL_PASSWORD), pytest.raises(AssertionError, match=r"found: .*authenticate"):
+        hosting.sends_mail(shell, site.environment)
+
+
+def test_no_mail_goes_to_a_server_with_an_unknown_certificate(site, shell, read_new_mail):
+    without_ca = 'add_action("phpmailer_init", fn($mailer) => $mailer->SMTPOptions = []);'
+    with site.plugin(without_ca), pytest.raises(AssertionError, match="expected the mail server to accept"):
+        hosting.sends_mail(shell, site.environment)
+    assert read_new_mail() == []
+
+
+@pytest.mark.parametrize(("title", "count"), [("News", 1), (f"{PREFIX}load-0123abcd", 0)])
+def test_only_comments_of_load_tests_send_no_mail(site, admin, read_new_mail, title, count):
+    post = admin.publish(title, "text")
+    query("DELETE FROM wp_comments")  # WordPress refuses a second comment within 15 s
+    form = {"comment_post_ID": post.id, "author": "A", "email": "a@example.org", "comment": "Hello"}
+    assert site.visit().request("POST", "/wp-comments-post.php", data=form).is_redirect
+    assert len(read_new_mail()) == count
+
+
+def test_dashboard_warns_only_without_a_way_to_send_mail(site, admin, container):
+    def warns():
+        return "cannot send e-mail" in read_page(admin, "/wp-admin/")
+
+    assert not warns()
+    value = extra_configuration(site.environment.model_copy(update={"mail": None}))
+    site.replace(env=[*container["env"], {"name": "WORDPRESS_CONFIG_EXTRA", "value": value}])
+    assert warns()
+    with site.plugin('add_action("phpmailer_init", "__return_null");'):
+        assert not warns()

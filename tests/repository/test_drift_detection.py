@@ -87,7 +87,7 @@ def environment() -> Environment:
     environment = load_environment(find_environment("lab"))
     password = mock.Mock(reveal=lambda: "password")
     site = environment.wordpress.model_copy(update={"database_password": password})
-    return environment.model_copy(update={"wordpress": site})
+    return environment.model_copy(update={"wordpress": site, "mail": None})
 
 
 def test_every_field_of_every_kubernetes_object_is_listed(environment: Environment) -> None:

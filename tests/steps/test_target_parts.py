@@ -228,7 +228,9 @@ def test_only_secret_contains_password(environment: Environment) -> None:
     assert "lab-password" not in manifests
     assert "data" not in {key for document in create_manifests(environment, "1") for key in document}
     wordpress = environment.wordpress.model_copy(update={"database_password": mock.Mock(reveal=lambda: "p")})
-    assert create_secret(environment.model_copy(update={"wordpress": wordpress}))["data"] == {"password": "cA=="}
+    assert create_secret(environment.model_copy(update={"wordpress": wordpress, "mail": None}))["data"] == {
+        "password": "cA=="
+    }
 
 
 def test_manifests_match_design_document(environment: Environment) -> None:

@@ -24,6 +24,7 @@ WITHOUT_PROMISE = {
     "WordPress has its security updates",
     "Dumps and logs are not served",
     "A scheduled post is published without visitors",
+    "The site sends e-mail",
 }
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)

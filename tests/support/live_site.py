@@ -6,7 +6,9 @@ It runs with MariaDB in a network namespace that has only a loopback interface, 
 import base64
 import os
 import shutil
+import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -20,7 +22,8 @@ import requests
 from common.poll import NotYet, poll
 from environments.model import Environment
 from environments.secret import SecretRef
-from lab.daemon import credentials, namespace
+from lab import smtp
+from lab.daemon import certificates, credentials, namespace
 from lab.mirror.cache import builds
 from lab.mirror.recipes.images import PATH
 from lab.mirror.recipes.wordpress import WordPress
@@ -29,6 +32,7 @@ from provisioning.actions.site import NAMESPACE, create_manifests, create_secret
 from provisioning.actions.site_files import create_config_map
 from provisioning.clients.ssh import CommandResult
 from provisioning.clients.wordpress import WordPressClient
+from tests.support.live_edge import CHECKOUT
 
 VIP = IPv4Address("127.0.0.100")
 # Arguments: the image, an empty folder, then folders and where to mount them up to `--`, then the command.
@@ -99,7 +103,20 @@ def use_loopback(environment: Environment, folder: Path) -> Environment:
         "database_password": SecretRef(reference=f"file:{folder}/wordpress-db-password"),
         "admin_password": SecretRef(reference=f"file:{folder}/wordpress-admin-password"),
     }
-    return environment.model_copy(update={"wordpress": environment.wordpress.model_copy(update=values)})
+    password, ca = SecretRef(reference=f"file:{folder}/imap-password"), f"{folder}/edge/{certificates.CA_NAME}"
+    mail = environment.mail.model_copy(update={"host": "127.0.0.1", "password": password, "ca": ca})
+    return environment.model_copy(update={"wordpress": environment.wordpress.model_copy(update=values), "mail": mail})
+
+
+@contextmanager
+def run_mail_server(state: Path) -> Iterator[Path]:
+    """The lab's SMTP server; yields the folder with the e-mails."""
+    for name in ("tmp", "new"):
+        (state / "Maildir" / name).mkdir(parents=True)
+    with socket.create_server(("127.0.0.1", smtp.PORT)) as listening:
+        command = [sys.executable, "-m", "lab.smtp", state, state / "Maildir", str(listening.fileno())]
+        with run_process(command, state / "smtp.log", cwd=CHECKOUT, pass_fds=[listening.fileno()]):
+            yield state / "Maildir/new"
 
 
 @dataclass

@@ -1164,6 +1164,7 @@ def patch_builds(target: MemoryTarget) -> Iterator[None]:
         "provisioning.actions.kubeadm.in_parallel": run_serially,
         "provisioning.target.survey.in_parallel": run_serially,
         "provisioning.actions.ndb.poll": poll_once,
+        "provisioning.actions.site.read_mail_secrets": lambda _: {},
         "provisioning.actions.site.poll": poll_once,
         "provisioning.actions.addons.poll": poll_once,
         **{f"provisioning.{action}.pending": lambda _: () for action in UNCHANGED},

@@ -7,10 +7,11 @@ from typing import Any
 
 from provisioning.actions.site import NAME, create_manifests
 from tests.sabotage.harness import MutationHarness
-from tests.sabotage.layers.site import EMPTY_DIR, NO_EMPTY_DIR, UPLOADS, patch_pods
+from tests.sabotage.layers.site import EMPTY_DIR, NO_EMPTY_DIR, UPLOADS, install_plugin, patch_pods
 from tests.sabotage.mutation import Mutation, TargetChange
 
 SESSIONS = "/var/www/html/.haproof-sessions"
+WRONG_MAIL_PASSWORD = 'add_action("phpmailer_init", fn($mailer) => $mailer->Password = "another");'
 
 
 def change_container(field: str, change: Callable[[Any], Any]) -> TargetChange:
@@ -45,5 +46,11 @@ MUTATIONS = (
         "expected the post to be published within .*, found the status future",
         change_container("command", lambda _: None),
         may=("P3", "P4", "P7"),  # the Deployment is not as declared
+    ),
+    Mutation(
+        "wrong-mail-password",
+        ("The site sends e-mail",),
+        "expected the mail server to accept an e-mail, found: .*authenticate",
+        install_plugin(WRONG_MAIL_PASSWORD),
     ),
 )
