@@ -32,6 +32,7 @@ pytest_plugins = [
     "steps.site.scripts",
     "steps.site.hosting",
     "steps.site.edge",
+    "steps.site.forms",
     "steps.cluster.growth",
     "steps.site.restore",
     "steps.machine_backups",

@@ -650,6 +650,10 @@ class Edge(Section):
             description="time until an administrator must log in again, in minutes (`30m`) or hours (`24h`)",
         ),
     ] = "24h"
+    public_forms: Annotated[
+        bool,
+        Field(description="whether visitors reach the paths below /wp-admin that public forms use (hosting.md)"),
+    ] = False
     google: Annotated[Google | None, Field(description="login with Google; only logins by PIN if absent")] = None
     imap: Annotated[
         Imap | None, Field(description="mailbox of the first of `admin_emails`, from which tests read PINs")

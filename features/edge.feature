@@ -44,6 +44,32 @@ Feature: The public side
       Then the public host is there again within the time that the target's timers allow
       And the virtual address is there throughout
 
+  Rule: Public forms work, and give administrators no way round Access
+
+    @acceptance @P9
+    Scenario: Public forms reach the site
+      Given a site with public forms
+      Then visitors reach what forms use below the administration's folder
+
+    # Plugins announce each published post to subscribers.
+    @disruptive
+    Scenario: A post with a password opens for visitors
+      Given a site with public forms
+      And a post with a password
+      Then a visitor of the public host reads it with the right password only
+
+    @acceptance @P10
+    Scenario: An administrator's password and cookies achieve nothing outside Access
+      Given a site with public forms
+      And a login form of its own, as a shop has
+      Then the administrator's password and cookies work inside, and not at the public host
+
+    @acceptance
+    Scenario: An administrator who has passed Access uses the open paths
+      Given a site with public forms
+      And the session of a visitor who is logged in
+      Then after the site's own login, the dashboard's requests to open paths are accepted
+
   Rule: The administration is behind a login that only authorised addresses pass
 
     @acceptance @P10

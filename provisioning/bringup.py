@@ -40,6 +40,7 @@ from provisioning.clients.public import PublicHost
 from provisioning.clients.ssh import Shell
 from provisioning.edge.connector import Connector
 from provisioning.edge.detour import TunnelDetoured
+from provisioning.edge.forms import FormsClosed, FormsOpened
 from provisioning.edge.publish import AccessDeclared, ConnectorRunning, PublicHostReady, TunnelDeclared
 from provisioning.target.edits import EditsChecked
 from provisioning.target.preflight import HypervisorFit
@@ -128,6 +129,7 @@ def create_actions(
         ready,
         *((TunnelDetoured(account, cluster),) if account else ()),
         *((SiteRestored(restore, database), LocalTablesListed(restore, database)) if restore else ()),
+        *((FormsClosed(account),) if account else ()),
         SiteDeclared(cluster),
         site,
         SqlNodesRestarted(database, ndb_cluster, survey.running, prepared.ndb_digest),
@@ -135,7 +137,7 @@ def create_actions(
         SiteInstalled(cluster, database, find_site_evidence=survey.find_site_evidence),
         SiteSettings(environment, database, cluster.exists, survey.recorded),
         SitePatched(cluster),
-        *((AccessDeclared(account, state), TunnelDeclared(account)) if account else ()),
+        *((AccessDeclared(account, state), FormsOpened(account), TunnelDeclared(account)) if account else ()),
         *public,
         BackupsDeclared(environment, environment.backup, shell, survey.running)
         if environment.backup

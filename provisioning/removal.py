@@ -15,6 +15,7 @@ from provisioning.actions.machines import TEMPLATE_TAG, in_parallel, list_vms
 from provisioning.backup.machines import MachineBackupsDeclared
 from provisioning.clients.cloudflare import Account, find_own
 from provisioning.clients.proxmox import ProxmoxClient, Vm, select_own_vms
+from provisioning.edge.forms import FormsClosed
 from provisioning.edge.publish import AccessDeclared, build_people_policy, build_suite_policy
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
 from provisioning.target.identity import hash_placement
@@ -104,6 +105,9 @@ def _tunnel(account: Account) -> Iterator[Removal]:
 
 
 def _access(account: Account, state: State) -> Iterator[Removal]:
+    forms = FormsClosed(account, everything=True)
+    if lines := forms.pending():
+        yield Removal(", ".join(line.removeprefix("delete the ") for line in lines), forms.apply)
     access = AccessDeclared(account, state)
     if application := account.application(access.application_name):
         yield Removal(

@@ -29,7 +29,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
     "backups of the site": ("backups declared",),
     "backups of the machines": ("machine backups declared",),
     "tunnel and the public name": ("tunnel declared", "connector running"),
-    "login before the administration": ("administration guarded",),
+    "login before the administration": ("public forms closed", "administration guarded", "public forms opened"),
 }
 
 

@@ -84,6 +84,16 @@ def admits_email(app: Resource, policies: Mapping[str, Resource], email: str) ->
     return False
 
 
+def is_bypassed(app: Resource, policies: Mapping[str, Resource]) -> bool:
+    """Whether a policy lets everybody pass without a login. Such policies apply before all others."""
+    return any(
+        "everyone" in rule
+        for policy in get_policies(app, policies)
+        if policy.get("decision") == "bypass"
+        for rule in policy.get("include") or []
+    )
+
+
 def admits_service(app: Resource, policies: Mapping[str, Resource], token: Resource) -> bool:
     """Whether the application's policies admit a service token."""
     return any(

@@ -22,6 +22,7 @@ from lab.edge.access import (
     find_application,
     find_service_token,
     get_session_duration_s,
+    is_bypassed,
 )
 from lab.edge.http2 import Headers, Stream
 from lab.edge.mailbox import Mailbox
@@ -166,6 +167,8 @@ class Edge:
 
     def _check_access(self, app: Resource, host: str, target: str, request: Request) -> Response | None:
         """The response to a visitor without access: an error, or a redirect to the login. None with access."""
+        if is_bypassed(app, self._policies()):
+            return None
         if CLIENT_ID in request.headers or CLIENT_SECRET in request.headers:
             pair = request.headers.get(CLIENT_ID, ""), request.headers.get(CLIENT_SECRET, "")
             token = find_service_token(self._store.all("service_tokens"), *pair)

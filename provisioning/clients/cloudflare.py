@@ -24,8 +24,8 @@ from provisioning.action import ActionFailed
 
 TIMEOUT_S = 30
 RETRIES = 4  # the library retries 429, 5xx and cut connections with growing pauses, or as Retry-After says
-# Paths of the administration. /wp-admin includes everything below it, also admin-ajax.php: a theme whose public pages
-# call that file needs an exception.
+# Paths of the administration. /wp-admin includes everything below it, also admin-ajax.php: `provisioning.edge.forms`
+# makes the exceptions.
 PROTECTED = ("wp-admin", "wp-login.php")
 # For cloudflared's connections to the site, in seconds. cloudflared reuses connections, and a request fails on one that
 # the site has closed. So idle connections are closed before Apache does it, which is after 5 s.
@@ -402,18 +402,19 @@ class Account:
         with self._convert_errors(f"set the policy {policy.name}", Permission.ACCESS):
             return self._set(lambda client: client.zero_trust.access.policies, policy.id, **fields)
 
-    def _applications(self) -> list[Application]:
+    def applications(self) -> list[Application]:
+        """All applications of the account."""
         with self._convert_errors("list applications", Permission.ACCESS):
             listed = self._client.zero_trust.access.applications.list(account_id=self._id)
             return [parse_application(application.to_dict()) for application in listed]
 
     def application(self, name: str) -> Application | None:
         """The application called `name`."""
-        return find_own(self.environment, {each.name: each for each in self._applications()}, name)
+        return find_own(self.environment, {each.name: each for each in self.applications()}, name)
 
     def applications_over(self, host: str) -> list[Application]:
         """All applications that protect a path of `host`, including those that haproof did not create."""
-        return [each for each in self._applications() if any(uri.partition("/")[0] == host for uri in each.uris)]
+        return [each for each in self.applications() if any(uri.partition("/")[0] == host for uri in each.uris)]
 
     def set_application(self, application: Application) -> None:
         """Create an application, or replace the one with its id."""

@@ -148,8 +148,12 @@ class WordPressClient:
         """Save a post that only editors can read; raises WordPressError and RequestException."""
         return self._create_post(title, content, PRIVATE, timeout_s)
 
-    def _create_post(self, title: str, content: str, status: str, timeout_s: float) -> Post:
-        body = {"title": title, "content": content, "status": status}
+    def publish_with_password(self, title: str, content: str, password: str) -> Post:
+        """Publish a post whose content needs a password; raises WordPressError and RequestException."""
+        return self._create_post(title, content, "publish", TIMEOUT_S, password=password)
+
+    def _create_post(self, title: str, content: str, status: str, timeout_s: float, **fields: str) -> Post:
+        body = {"title": title, "content": content, "status": status, **fields}
         made = self._rest("POST", "posts", json=body, timeout_s=timeout_s)
         return Post(int(made["id"]), title)
 

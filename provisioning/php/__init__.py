@@ -10,6 +10,8 @@ SOURCES = Path(__file__).parent
 FOLDER = "/etc/haproof"  # in the replicas
 MAIL_FOLDER = "/etc/haproof-mail"  # has the secrets that mail.php reads
 SUFFIXES = (".php", ".conf", ".ini", ".sh")
+# What `edge.public_forms` opens: the scripts that forms are sent to, and static files that public pages load.
+OPEN_PATHS = ("wp-admin/admin-ajax.php", "wp-admin/admin-post.php", "wp-admin/css", "wp-admin/images", "wp-admin/js")
 
 
 def read_files() -> dict[str, str]:
@@ -32,6 +34,7 @@ def create_settings(environment: Environment) -> dict[str, Any]:
     return {
         "vip": str(site.vip),
         "hosts": [edge.public_host, *edge.former_hosts] if edge else [],
+        "open_paths": OPEN_PATHS if edge and edge.public_forms else (),
         "internet_access": site.internet_access,
         "mail": mail.model_dump(include={"host", "port", "security", "user", "sender"}) if mail else None,
     }

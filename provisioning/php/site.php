@@ -6,6 +6,9 @@ namespace Haproof;
 require_once __DIR__ . '/hooks.php';
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
+if (setting('open_paths') && is_external()) {
+    require_once __DIR__ . '/access.php';
+}
 
 define('DISALLOW_FILE_EDIT', true);
 define('DISABLE_WP_CRON', true); // scheduler.php starts scheduled work, and no visitor waits for that

@@ -39,6 +39,7 @@ from provisioning.clients.wordpress import (
     summarize_page,
 )
 from provisioning.edge.connector import UNIT
+from provisioning.edge.forms import list_guards
 from provisioning.edge.publish import build_ingress_rules, build_people_policy, build_suite_policy, load_suite_token
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -357,7 +358,7 @@ def up_to_date(cluster: Cluster, replicas: tuple[Pod, ...]) -> None:
 @then("the policies before the administration admit the declared addresses and nobody else")
 def admitted(account: Account, environment: Environment) -> None:
     """Reads the policies of all Access applications that protect the administration."""
-    applications = account.applications_over(environment.public_side.public_host)
+    applications = list_guards(account)
     assert applications, f"no Access application protects {environment.public_side.public_host}"
     policies = {policy.id: policy for policy in account.policies().values()}
     token = account.service_token(f"{environment.tag} suite")
@@ -382,14 +383,14 @@ def admitted(account: Account, environment: Environment) -> None:
 
 @then("a login lasts as long as declared")
 def session_duration(account: Account, environment: Environment) -> None:
-    """Reads all Access applications of the public host."""
+    """Reads all Access applications that protect paths of the public host."""
     declared = environment.public_side.session_duration
     assert_no_failures(
         {
             application.name: failure_unless(
                 application.session_duration == declared, f"expected {declared}, found {application.session_duration}"
             )
-            for application in account.applications_over(environment.public_side.public_host)
+            for application in list_guards(account)
         }
     )
 

@@ -53,6 +53,7 @@ MAY_DIFFER = (
     "edge.ca",
     "edge.resolve",
     "edge.proxy",
+    "edge.public_forms",  # files that extend seed.toml must not get it unasked
     "edge.mailbox*",
     "edge.unauthorised_email",
     "chaos.allowed",

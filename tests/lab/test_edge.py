@@ -8,6 +8,7 @@ import re
 import socket
 import subprocess
 import time
+import tomllib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -33,6 +34,8 @@ from openapi_core.testing import MockRequest, MockResponse
 
 import provisioning.clients.cloudflare
 from common.poll import NotYet, poll
+from environments.load import find_environment
+from environments.model import Environment
 from lab.edge import http2
 from lab.edge.access import (
     PIN_LIFE_S,
@@ -53,6 +56,7 @@ from provisioning.clients.access import AccessLogin, InboxClient, outline_page
 from provisioning.clients.cloudflare import Account, IngressRule, Permission, Policy
 from provisioning.clients.public import PublicHost, PublicResponse
 from provisioning.clients.wordpress import WordPressClient
+from provisioning.edge.forms import FormsClosed, FormsOpened, list_guards
 from provisioning.edge.publish import (
     CLOSING_RULE,
     XMLRPC_RULE,
@@ -332,7 +336,7 @@ def test_requests_and_responses_match_cloudflares_schema(
     account.set_policy(Policy("haproof-lab people", "allow", ({"everyone": {}},), get_policy_id(account)))
     account.set_record(get_tunnel(account), account.records()[0])
     assert account.token(get_tunnel(account))
-    converge(AccessDeclared(account, state), TunnelDeclared(account))
+    converge(AccessDeclared(account, state), FormsOpened(account), TunnelDeclared(account))
     schema = OpenAPI.from_dict(json.loads(gzip.decompress(CONTRACT.read_bytes())))
     calls = {(r.request.method, re.sub(r"[0-9a-f-]{32,36}", "ID", r.request.url.path)) for r in exchanges}
     assert len(calls) >= 20
@@ -882,7 +886,7 @@ def test_removing_a_target_keeps_all_objects_of_the_other(site: LiveEdge, state:
         return [other.tunnel(), other.records(), application, other.service_token("haproof-lab suite")]
 
     before, policies = list_other_objects(), other.policies()
-    converge(AccessDeclared(account, second), TunnelDeclared(account))
+    converge(AccessDeclared(account, second), FormsOpened(account), TunnelDeclared(account))
     with site.connector(account.token(get_tunnel(account))):
         poll("the second tunnel client", lambda: get_tunnel(account).connected, timeout_s=15, interval_s=0.1)
         with pytest.raises(ActionFailed, match="active connections"):
@@ -891,10 +895,33 @@ def test_removing_a_target_keeps_all_objects_of_the_other(site: LiveEdge, state:
     removals = list_removals(
         cast(Session, SimpleNamespace(environment=account.environment, state=second, hypervisor=hypervisor))
     )
-    assert len(removals) == 6
+    assert len(removals) == 7
     for removal in removals:
         removal.delete()
         assert site.public.get("/").status == 200
     assert (list_other_objects(), other.policies()) == (before, policies)
     assert converge(AccessDeclared(other, state)) == []
     assert account.tunnel() is None
+
+
+def test_public_forms_are_opened_and_closed_for_each_host(edge: LiveEdge, state: State) -> None:
+    def build(**settings: Any) -> tuple[list[str], list[str]]:
+        """The changes, and then the hosts with open paths."""
+        account = Account(edge.described(**settings))
+        actions = FormsClosed(account), AccessDeclared(account, state), FormsOpened(account)
+        changes = converge(*actions)
+        assert converge(*actions) == []
+        assert [guard.name for guard in list_guards(account)] == ["haproof-lab administration"]
+        return changes, [each.name.split()[-1] for each in account.applications() if "forms" in each.name]
+
+    assert not Environment.model_validate(tomllib.loads(find_environment("seed").read_text())).public_side.public_forms
+    assert build(public_forms=False)[1] == []
+    assert build(former_hosts=["old.example.org"])[1] == ["www.example.org", "old.example.org"]
+    assert build()[1] == ["www.example.org"]
+    assert build(public_forms=False) == (
+        [
+            "delete the Access application haproof-lab public forms www.example.org",
+            "delete the policy haproof-lab public forms",
+        ],
+        [],
+    )

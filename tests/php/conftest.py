@@ -9,6 +9,7 @@ from lab.mirror.cache import builds
 from lab.mirror.recipes.wordpress import WordPress
 from lab.paths import Paths
 from provisioning.clients.cloudflare import Account
+from provisioning.edge.forms import FormsOpened
 from provisioning.edge.publish import AccessDeclared, TunnelDeclared
 from provisioning.target.state import State
 from steps.cluster.pods import Pod
@@ -39,7 +40,7 @@ def inbox(edge):
 def site(edge, inbox, tmp_path_factory):
     environment, folder = use_loopback(edge.environment, edge.state), tmp_path_factory.mktemp("site")
     account = Account(environment)
-    for action in (AccessDeclared(account, State(folder)), TunnelDeclared(account)):
+    for action in (AccessDeclared(account, State(folder)), FormsOpened(account), TunnelDeclared(account)):
         action.apply()
     with (
         edge.connector(account.token(account.tunnel())),

@@ -25,6 +25,8 @@ WITHOUT_PROMISE = {
     "Dumps and logs are not served",
     "A scheduled post is published without visitors",
     "The site sends e-mail",
+    "A post with a password opens for visitors",
+    "An administrator who has passed Access uses the open paths",
 }
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)

@@ -51,6 +51,8 @@ OMITTED_ACTIONS = frozenset(
         "cluster DNS spread",
         "MetalLB",
         "administration guarded",
+        "public forms closed",
+        "public forms opened",
         "backups declared",
         "machine backups declared",
     }

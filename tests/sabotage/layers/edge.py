@@ -19,6 +19,7 @@ from lab.paths import Paths
 from provisioning.action import ActionFailed
 from provisioning.clients.cloudflare import Account, Application, IngressRule, Policy
 from provisioning.edge.connector import UNIT
+from provisioning.edge.forms import list_guards
 from provisioning.edge.publish import (
     CLOSING_RULE,
     CONNECTED_TIMEOUT_S,
@@ -44,7 +45,7 @@ def change_application(change: Callable[[Application], Application]) -> TargetCh
     @contextmanager
     def apply(harness: MutationHarness) -> Iterator[None]:
         account = Account(harness.environment)
-        (application,) = account.applications_over(harness.environment.public_side.public_host)
+        (application,) = list_guards(account)
         try:
             account.set_application(change(application))
             yield
