@@ -45,7 +45,7 @@ MOUNT_OPTIONS = ("hard", "nfsvers=3", "sync", "lookupcache=positive")
 # A page that needs PHP and the shared files, but no database: replicas stay Ready while the database is down.
 PROBE = {"httpGet": {"path": "/wp-includes/version.php", "port": 80}, "timeoutSeconds": 5}
 READINESS_PROBE = {**PROBE, "periodSeconds": 3, "failureThreshold": 3}
-# The official image never continues a copy that was interrupted: kubelet must not stop the container before its end.
+# An interrupted copy starts again from the beginning: kubelet must not stop the container before its end.
 STARTUP_PROBE = {**PROBE, "periodSeconds": 2, "failureThreshold": READY_TIMEOUT_S // 2}
 WARM_UP = read_code(SOURCES / "warm-up.php")
 # Apache's default of 150 processes takes more than 4 GiB when pages pile up, as while the file server restarts.

@@ -9,6 +9,7 @@ as_site() {
     setpriv --reuid=www-data --regid=www-data --clear-groups "$@"
 }
 
+as_site sh /etc/haproof/fill-volume.sh
 as_site mkdir -p -m 700 $volume/.haproof-sessions
 as_site php /etc/haproof/scheduler.php &
 exec docker-entrypoint.sh "$@"

@@ -2,6 +2,7 @@
 
 import email
 import email.policy
+import os
 from contextlib import contextmanager
 from types import SimpleNamespace
 
@@ -168,3 +169,26 @@ def test_dashboard_warns_only_without_a_way_to_send_mail(site, admin, container)
     assert warns()
     with site.plugin('add_action("phpmailer_init", "__return_null");'):
         assert not warns()
+
+
+@pytest.mark.parametrize(("path", "target"), [("/wp-content", "/wp-content/"), ("/wp-content?a=b", "/wp-content/?a=b")])
+def test_redirect_to_a_folder_keeps_https(site, edge, path, target):
+    assert edge.public.get(path).header("location") == f"https://www.example.org{target}"
+    assert site.visit().request("GET", path).headers["Location"] == f"http://127.0.0.100{target}"
+
+
+def test_folder_outside_the_site_is_no_reason_for_a_redirect(site, edge):
+    assert edge.public.get("/etc").header("location") == edge.public.get("/none").header("location").replace(
+        "none", "etc"
+    )
+
+
+def test_maintenance_mode_ends_with_its_file(site):
+    flag = site.volume / ".maintenance"
+    flag.write_text("<?php $upgrading = time();")
+    os.utime(flag, (0, 1000))  # OPcache keeps no file that is newer than 2 s
+    try:
+        assert site.visit().request("GET", "/").status_code == 503
+    finally:
+        flag.unlink()
+    assert site.visit().request("GET", "/").status_code == 200

@@ -1,4 +1,4 @@
-"""The start script of the WordPress image, run in temporary folders: many replicas at once, killed at any point."""
+"""The start scripts of a replica, run in temporary folders: many replicas at once, killed at any point."""
 
 import hashlib
 import os
@@ -14,6 +14,7 @@ import pytest
 
 from common.poll import poll
 from lab.mirror.recipes.wordpress import SOURCES
+from provisioning.php import FOLDER, read_files
 
 REPLICAS = 3
 PHRASES = 8  # keys and salts of wp-config.php
@@ -46,7 +47,7 @@ class WordPressImage:
         """Start a replica in its own process group; programs in the folders `first` take precedence."""
         path = ":".join(map(str, (*first, self.folder / "bin", os.environ["PATH"])))
         return subprocess.Popen(
-            [self.folder / "docker-entrypoint.sh", "apache2-foreground"],
+            ["sh", self.folder / "start.sh", "apache2-foreground"],
             env={"PATH": path, "WORDPRESS_DB_HOST": "192.0.2.1", **variables},
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -58,18 +59,21 @@ class WordPressImage:
 @pytest.fixture
 def image(tmp_path: Path) -> WordPressImage:
     image = WordPressImage(tmp_path)
-    script = (SOURCES / "docker-entrypoint.sh").read_text()
+    scripts = {name: read_files()[name] for name in ("start.sh", "fill-volume.sh")}
     # The script waits a quarter of the usual time, and takes the lock of a killed replica after 10 missed heartbeats.
     for old, new in {
         "/var/www/html": str(image.volume),
         "/usr/src/wordpress": str(image.source),
+        FOLDER: str(tmp_path),
         "beats_missed_max=20": "beats_missed_max=10",
         "sleep 1\n": "sleep 0.25\n",
     }.items():
-        assert old in script
-        script = script.replace(old, new)
-    (tmp_path / "docker-entrypoint.sh").write_text(script)
-    (tmp_path / "docker-entrypoint.sh").chmod(0o755)
+        assert old in "".join(scripts.values())
+        scripts = {name: script.replace(old, new) for name, script in scripts.items()}
+    for name, script in scripts.items():
+        (tmp_path / name).write_text(script)
+    write_program(tmp_path / "bin/docker-entrypoint.sh", 'exec "$@"')
+    write_program(tmp_path / "bin/php", "")
     # The fake web server prints the digest of its settings.
     write_program(tmp_path / "bin/apache2-foreground", f"echo serving $(sha256sum < {image.volume}/wp-config.php)")
     # The fake setpriv keeps the current user, who owns the test's files.
@@ -87,11 +91,11 @@ def image(tmp_path: Path) -> WordPressImage:
 def assert_complete(image: WordPressImage) -> None:
     """Assert that every file is complete; a killed replica may leave only hidden temporary files."""
 
-    def read_files(folder: Path) -> dict[str, bytes]:
+    def read_tree(folder: Path) -> dict[str, bytes]:
         paths = {str(path.relative_to(folder)): path for path in folder.rglob("*") if path.is_file()}
         return {name: path.read_bytes() for name, path in paths.items() if not name.startswith(".wordpress-")}
 
-    installed, expected = read_files(image.volume), read_files(image.source)
+    installed, expected = read_tree(image.volume), read_tree(image.source)
     settings, template = installed.pop("wp-config.php").decode(), expected.pop("wp-config-docker.php").decode()
     assert installed == expected
     phrases = re.findall(r"define\('\w+(?:KEY|SALT)', getenv_docker\('\w+', '([^']+)'\)\);", settings)
@@ -195,3 +199,21 @@ def test_failed_copy_is_reported_and_web_server_does_not_start(
     assert (replica.returncode, out) == (1, "")
     assert f"WordPress cannot be put into {image.volume}: " in err
     assert message in err
+
+
+def test_plugin_of_an_imported_site_gets_no_file_of_the_images_version(image: WordPressImage) -> None:
+    (image.volume / "wp-content/themes/x").mkdir(parents=True)
+    (image.volume / "wp-content/themes/x/own.css").write_text("own")
+    wait_for_start([image.start()])
+    assert [path.name for path in (image.volume / "wp-content/themes/x").iterdir()] == ["own.css"]
+
+
+def test_site_without_htaccess_gets_the_images_and_keeps_its_own(image: WordPressImage) -> None:
+    """Earlier images of the lab had none."""
+    settings_digests = wait_for_start([image.start()])
+    (image.volume / ".htaccess").unlink()
+    assert wait_for_start([image.start() for _ in range(REPLICAS)]) == settings_digests
+    assert_complete(image)
+    (image.volume / ".htaccess").write_text("own")
+    wait_for_start([image.start()])
+    assert (image.volume / ".htaccess").read_text() == "own"
