@@ -10,6 +10,6 @@ as_site() {
 }
 
 as_site sh /etc/haproof/fill-volume.sh
-as_site mkdir -p -m 700 $volume/.haproof-sessions
+as_site mkdir -p -m 700 $volume/.haproof-sessions || true # only sessions need it
 as_site php /etc/haproof/scheduler.php &
 exec docker-entrypoint.sh "$@"
