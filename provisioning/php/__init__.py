@@ -1,6 +1,7 @@
 """The files that configure Apache, PHP and WordPress in the site's replicas, and the settings that they read."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,13 @@ def read_files() -> dict[str, str]:
 def read_code(path: Path) -> str:
     """A PHP file as the argument of `php -r`, which also works in replicas that do not have the file."""
     return path.read_text(encoding="utf-8").removeprefix("<?php")
+
+
+def list_refused_files(site: Path) -> list[str]:
+    """The dumps and logs in `wp-content` of the folder `site`, by the first rule of apache.conf."""
+    pattern = re.compile(re.findall(r'^<LocationMatch "(.+)">$', read_files()["apache.conf"], re.MULTILINE)[0])
+    paths = (path.relative_to(site) for path in (site / "wp-content").rglob("*") if path.is_file())
+    return sorted(str(path) for path in paths if pattern.search(f"/{path}"))
 
 
 def create_settings(environment: Environment) -> dict[str, Any]:
