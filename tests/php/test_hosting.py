@@ -192,3 +192,29 @@ def test_maintenance_mode_ends_with_its_file(site):
     finally:
         flag.unlink()
     assert site.visit().request("GET", "/").status_code == 200
+
+
+def test_htaccess_closes_a_folder_and_raises_the_upload_limit(site, files):
+    (closed,) = files.write("/wp-content/", "text", "backup.zip")
+    files.write("/wp-content/", "deny from all\n", ".htaccess")
+    assert site.visit().request("GET", closed).status_code == 403
+    (script,) = files.write(
+        "/", "<?php echo ini_get('upload_max_filesize'), ini_get('opcache.revalidate_freq');", "a.php"
+    )
+    assert site.visit().request("GET", script).text == "16M60"
+    files.write("/", "php_value upload_max_filesize 64M\n", ".htaccess")
+    assert site.visit().request("GET", script).text == "64M60"
+
+
+def test_image_alone_has_the_official_ones_weaknesses(site, edge, files, container):
+    (script,) = files.write(
+        "/", "<?php echo ini_get('upload_max_filesize'), ini_get('opcache.revalidate_freq');", "a.php"
+    )
+    variables = [variable for variable in container["env"] if variable["name"] != "PHP_INI_SCAN_DIR"]
+    (site.volume / "index.php").unlink()
+    (site.volume / "wp-includes/version.php").unlink()
+    (site.volume / "wp-config.php").unlink()
+    site.replace(command=None, args=["apache2-foreground"], env=variables)
+    assert read_page(site.visit())
+    assert site.visit().request("GET", script).text == "2M2"
+    assert edge.public.get("/wp-content").header("location") == "http://www.example.org/wp-content/"

@@ -1,7 +1,7 @@
 """The image `wordpress`: Debian's WordPress with the interface of the official image.
 
-It has the same variables and paths, and also copies itself into an empty /var/www/html. The files in
-`modules/wordpress/` let several replicas share that volume.
+It has the same variables, paths and settings, and none that are better: those belong in `provisioning/php/`, where
+real targets get them too.
 """
 
 import json
@@ -45,7 +45,8 @@ FILES = {
     "apache2-foreground": ("usr/local/bin/apache2-foreground", 0o755),
     "wp-config-docker.php": ("usr/src/wordpress/wp-config-docker.php", 0o644),
     "apache.conf": ("etc/apache2/conf-enabled/wordpress.conf", 0o644),
-    "php.ini": ("etc/php/8.2/apache2/conf.d/90-wordpress.ini", 0o644),
+    "htaccess": ("usr/src/wordpress/.htaccess", 0o644),
+    "php.ini": ("etc/php/8.2/mods-available/wordpress.ini", 0o644),
 }
 # Dependencies of WordPress's package that the image does not need: database clients and Perl.
 UNUSED = (
@@ -69,16 +70,20 @@ WASTE = (
 # Debian's own configuration is left out. The web server writes its logs to /dev/stdout and /dev/stderr.
 SETUP = """\
 set -eu
-a2enmod --quiet expires rewrite
-a2dismod --quiet --force autoindex negotiation status
-a2disconf --quiet other-vhosts-access-log serve-cgi-bin
-a2dissite --quiet 000-default
+a2enmod --quiet expires remoteip rewrite
+for program in apache2 cli; do
+    rm /etc/php/8.2/$program/php.ini
+    ln -s /etc/php/8.2/mods-available/wordpress.ini /etc/php/8.2/$program/conf.d/90-wordpress.ini
+done
 dpkg --purge --force-depends {unused}
 mkdir -p /usr/src
 cp -RL /usr/share/wordpress /usr/src/wordpress
 rm -f /usr/src/wordpress/wp-config.php /usr/src/wordpress/.htaccess
 rm -rf {waste} /var/www/html
 install -d /var/log /var/log/apache2 /var/cache
+ln -s /dev/stderr /var/log/apache2/error.log
+ln -s /dev/stdout /var/log/apache2/access.log
+ln -s /dev/stdout /var/log/apache2/other_vhosts_access.log
 install -d -o www-data -g www-data /var/www/html
 """
 
