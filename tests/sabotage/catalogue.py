@@ -1,6 +1,18 @@
 """All mutations in the order in which they run: those that only a snapshot can undo come last."""
 
-from tests.sabotage.layers import cluster, database, edge, hypervisor, load_balancer, nodes, site, storage, suite
+from tests.sabotage.layers import (
+    cluster,
+    database,
+    edge,
+    forms,
+    hosting,
+    hypervisor,
+    load_balancer,
+    nodes,
+    site,
+    storage,
+    suite,
+)
 
 ALL_MUTATIONS = tuple(
     sorted(
@@ -12,7 +24,9 @@ ALL_MUTATIONS = tuple(
             *database.MUTATIONS,
             *storage.MUTATIONS,
             *site.MUTATIONS,
+            *hosting.MUTATIONS,
             *edge.MUTATIONS,
+            *forms.MUTATIONS,
             *suite.MUTATIONS,
         ),
         key=lambda mutation: mutation.rollback,

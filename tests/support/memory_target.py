@@ -51,6 +51,8 @@ OMITTED_ACTIONS = frozenset(
         "cluster DNS spread",
         "MetalLB",
         "administration guarded",
+        "public forms closed",
+        "public forms opened",
         "backups declared",
         "machine backups declared",
     }
@@ -969,6 +971,7 @@ class FakeCluster:
         return SimpleNamespace(
             read_namespaced_config_map=lambda *_, **__: SimpleNamespace(data=kubeconfigs),
             patch_namespaced_config_map=lambda *_, **__: None,
+            list_namespaced_config_map=lambda *_, **__: SimpleNamespace(items=[]),
             read_namespaced_secret=read_secret,
             read_namespaced_service=read_service,
             list_service_for_all_namespaces=list_services,
@@ -998,7 +1001,9 @@ class FakeCluster:
             )
 
         return SimpleNamespace(
-            read_namespaced_deployment=read_deployment, patch_namespaced_daemon_set=lambda *_, **__: None
+            read_namespaced_deployment=read_deployment,
+            list_namespaced_replica_set=lambda *_, **__: SimpleNamespace(items=[]),
+            patch_namespaced_daemon_set=lambda *_, **__: None,
         )
 
 
@@ -1161,6 +1166,7 @@ def patch_builds(target: MemoryTarget) -> Iterator[None]:
         "provisioning.actions.kubeadm.in_parallel": run_serially,
         "provisioning.target.survey.in_parallel": run_serially,
         "provisioning.actions.ndb.poll": poll_once,
+        "provisioning.actions.site.read_mail_secrets": lambda _: {},
         "provisioning.actions.site.poll": poll_once,
         "provisioning.actions.addons.poll": poll_once,
         **{f"provisioning.{action}.pending": lambda _: () for action in UNCHANGED},

@@ -1,0 +1,220 @@
+"""The steps of features/hosting.feature in the lab's image: they pass, and fail when what they watch is broken."""
+
+import email
+import email.policy
+import os
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from chaos.record.ledger import PREFIX
+from provisioning.actions import updates
+from provisioning.actions.site import create_manifests
+from provisioning.php import extra_configuration
+from steps.cluster.pods import Pod
+from steps.site import hosting
+from steps.site.wordpress import read_page
+from tests.sabotage.layers.hosting import WRONG_MAIL_PASSWORD
+from tests.support.live_site import query
+
+pytestmark = pytest.mark.emulation
+REPLICAS = (Pod("replica", "127.0.0.1", "worker"),)
+
+
+@pytest.fixture
+def tunnels(site):
+    return SimpleNamespace(at=lambda _, visitor=None: visitor or site.visit())
+
+
+@pytest.fixture
+def container(site):
+    """The declared container. A replica runs with it again after the test."""
+    yield create_manifests(site.environment, "1")[-1]["spec"]["template"]["spec"]["containers"][0]
+    site.replace()
+
+
+def test_site_runs_without_php_errors(site, edge):
+    assert "http://127.0.0.100/" in read_page(site.visit())
+    page = edge.public.get("/").text
+    assert "https://www.example.org/" in page
+    assert "127.0.0.100" not in page
+    assert " in /etc/haproof" not in site.log
+
+
+def test_warm_up_requests_the_front_page(site):
+    container = create_manifests(site.environment, "1")[-1]["spec"]["template"]["spec"]["containers"][0]
+    before = site.log.count('"GET / HTTP')
+    assert site.execute(None, "", "", container["lifecycle"]["postStart"]["exec"]["command"]).exit_code == 0
+    assert site.log.count('"GET / HTTP') > before
+
+
+@pytest.mark.parametrize(("arguments", "result"), [((), '"offered":{}'), (("99.0",), "no longer offers it")])
+def test_updater_has_a_result_without_offers(site, arguments, result):
+    output = site.execute(None, "", "", updates.build_command("127.0.0.100", *arguments)).stdout
+    assert result in output.partition(updates.RESULT)[2]
+
+
+def test_dumps_and_logs_scenario(site, files, tunnels, container):
+    written = hosting.write_dumps_and_logs(files)
+    hosting.refuses_dumps_and_logs(written, REPLICAS, tunnels)
+    site.replace(args=container["args"][:-2])
+    with pytest.raises(AssertionError, match=r"expected debug\.log to be refused, found status 200"):
+        hosting.refuses_dumps_and_logs(written, REPLICAS, tunnels)
+
+
+def test_only_dumps_and_logs_are_refused_in_any_spelling(site, edge, files):
+    private = [
+        "a.sql.tar.gz",
+        "a.sql.zip",
+        "a.sql~",
+        "debug.log.1",
+        "debug.log-20260101.gz",
+        "php_errorlog",
+        "a.wpress",
+    ]
+    private += ["backup_2026-01-01-0000_Site_0123456789ab-db.gz", "a.sqlite"]
+    public = ["catalog.pdf", "changelog.txt", "a.log.png", "mode.sql.js", "sql", "blog", "photos.zip", "dialog.gz"]
+    files.write("/wp-content/", "Require all granted\n", ".htaccess")
+    paths = files.write("/wp-content/", "text", *private, *public)
+    statuses = {path.rpartition("/")[2]: edge.public.get(path).status for path in paths}
+    assert statuses == dict.fromkeys(private, 403) | dict.fromkeys(public, 200)
+    path = paths[0]
+    for spelling in (f"/{path}", f"/x/..{path}", f"{path}?a.css", f"{path}/a.css", path.replace(".sql", "%2Esq%6c")):
+        assert edge.public.get(spelling).text != "text", spelling
+
+
+def test_sessions_scenario_with_a_new_replica_for_each_request(site, files, container):
+    def replace_replica(**changes):
+        return SimpleNamespace(at=lambda _, visitor: site.replace(**changes) or visitor or site.visit())
+
+    page = hosting.serve_session_page(files)
+    hosting.session_goes_on(page, REPLICAS, replace_replica())
+    assert not list((site.volume / ".haproof-sessions").iterdir())
+    without_settings = [variable for variable in container["env"] if variable["name"] != "PHP_INI_SCAN_DIR"]
+    with pytest.raises(AssertionError, match="expected the session to count 2, found status 200: 1"):
+        hosting.session_goes_on(page, REPLICAS, replace_replica(env=without_settings))
+
+
+def test_session_files_are_not_served(site, files):
+    visitor = site.visit()
+    visitor.request("GET", hosting.serve_session_page(files))
+    path = f".haproof-sessions/sess_{visitor.session.cookies['PHPSESSID']}"
+    assert (site.volume / path).exists()
+    assert visitor.request("GET", f"/{path}").status_code == 403
+
+
+def test_scheduled_post_scenario(site, shell, container, monkeypatch):
+    target = SimpleNamespace(environment=site.environment, database=SimpleNamespace(query=lambda sql: list(query(sql))))
+    schedule = contextmanager(hosting.schedule_post)
+    with schedule(shell, None) as post:
+        hosting.is_published(post, target)
+    assert not query(f"SELECT 1 FROM wp_posts WHERE ID = {post}")
+    site.replace(command=None)
+    monkeypatch.setattr(hosting, "PUBLISHED_TIMEOUT_S", 13)
+    with schedule(shell, None) as post, pytest.raises(AssertionError, match="found the status future"):
+        hosting.is_published(post, target)
+    assert "publish_future_post" not in query("SELECT option_value FROM wp_options WHERE option_name = 'cron'")[0][0]
+
+
+@pytest.fixture
+def read_new_mail(site, inbox):
+    before = set(inbox.iterdir())
+    return lambda: [
+        email.message_from_bytes(path.read_bytes(), policy=email.policy.default) for path in {*inbox.iterdir()} - before
+    ]
+
+
+@pytest.fixture
+def admin(site):
+    client, settings = site.visit(), site.environment.wordpress
+    client.log_in(settings.admin_user, settings.admin_password.reveal())
+    return client
+
+
+def test_mail_scenario(site, shell, read_new_mail):
+    hosting.sends_mail(shell, site.environment)
+    (message,) = read_new_mail()
+    assert (message["To"], message["Return-Path"]) == ("editor@example.org", "<site@example.org>")
+    assert message["From"].addresses[0].addr_spec == "site@example.org"
+    assert "https://www.example.org/" in message.get_content()
+    assert "127.0.0.100" not in str(message)
+    with site.plugin(WRONG_MAIL_PASSWORD), pytest.raises(AssertionError, match=r"found: .*authenticate"):
+        hosting.sends_mail(shell, site.environment)
+
+
+def test_no_mail_goes_to_a_server_with_an_unknown_certificate(site, shell, read_new_mail):
+    without_ca = 'add_action("phpmailer_init", fn($mailer) => $mailer->SMTPOptions = []);'
+    with site.plugin(without_ca), pytest.raises(AssertionError, match="expected the mail server to accept"):
+        hosting.sends_mail(shell, site.environment)
+    assert read_new_mail() == []
+
+
+@pytest.mark.parametrize(("title", "count"), [("News", 1), (f"{PREFIX}load-0123abcd", 0)])
+def test_only_comments_of_load_tests_send_no_mail(site, admin, read_new_mail, title, count):
+    post = admin.publish(title, "text")
+    query("DELETE FROM wp_comments")  # WordPress refuses a second comment within 15 s
+    form = {"comment_post_ID": post.id, "author": "A", "email": "a@example.org", "comment": "Hello"}
+    assert site.visit().request("POST", "/wp-comments-post.php", data=form).is_redirect
+    assert len(read_new_mail()) == count
+
+
+def test_dashboard_warns_only_without_a_way_to_send_mail(site, admin, container):
+    def warns():
+        return "cannot send e-mail" in read_page(admin, "/wp-admin/")
+
+    assert not warns()
+    value = extra_configuration(site.environment.model_copy(update={"mail": None}))
+    site.replace(env=[*container["env"], {"name": "WORDPRESS_CONFIG_EXTRA", "value": value}])
+    assert warns()
+    with site.plugin('add_action("phpmailer_init", "__return_null");'):
+        assert not warns()
+
+
+@pytest.mark.parametrize(("path", "target"), [("/wp-content", "/wp-content/"), ("/wp-content?a=b", "/wp-content/?a=b")])
+def test_redirect_to_a_folder_keeps_https(site, edge, path, target):
+    assert edge.public.get(path).header("location") == f"https://www.example.org{target}"
+    assert site.visit().request("GET", path).headers["Location"] == f"http://127.0.0.100{target}"
+
+
+def test_folder_outside_the_site_is_no_reason_for_a_redirect(site, edge):
+    assert edge.public.get("/etc").header("location") == edge.public.get("/none").header("location").replace(
+        "none", "etc"
+    )
+
+
+def test_maintenance_mode_ends_with_its_file(site):
+    flag = site.volume / ".maintenance"
+    flag.write_text("<?php $upgrading = time();")
+    os.utime(flag, (0, 1000))  # OPcache keeps no file that is newer than 2 s
+    try:
+        assert site.visit().request("GET", "/").status_code == 503
+    finally:
+        flag.unlink()
+    assert site.visit().request("GET", "/").status_code == 200
+
+
+def test_htaccess_closes_a_folder_and_raises_the_upload_limit(site, files):
+    (closed,) = files.write("/wp-content/", "text", "backup.zip")
+    files.write("/wp-content/", "deny from all\n", ".htaccess")
+    assert site.visit().request("GET", closed).status_code == 403
+    (script,) = files.write(
+        "/", "<?php echo ini_get('upload_max_filesize'), ini_get('opcache.revalidate_freq');", "a.php"
+    )
+    assert site.visit().request("GET", script).text == "16M60"
+    files.write("/", "php_value upload_max_filesize 64M\n", ".htaccess")
+    assert site.visit().request("GET", script).text == "64M60"
+
+
+def test_image_alone_has_the_official_ones_weaknesses(site, edge, files, container):
+    (script,) = files.write(
+        "/", "<?php echo ini_get('upload_max_filesize'), ini_get('opcache.revalidate_freq');", "a.php"
+    )
+    variables = [variable for variable in container["env"] if variable["name"] != "PHP_INI_SCAN_DIR"]
+    (site.volume / "index.php").unlink()
+    (site.volume / "wp-includes/version.php").unlink()
+    (site.volume / "wp-config.php").unlink()
+    site.replace(command=None, args=["apache2-foreground"], env=variables)
+    assert read_page(site.visit())
+    assert site.visit().request("GET", script).text == "2M2"
+    assert edge.public.get("/wp-content").header("location") == "http://www.example.org/wp-content/"
