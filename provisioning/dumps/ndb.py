@@ -2,6 +2,9 @@
 
 No value gets shorter, and every change is a remark. The limits are in the MySQL manual under “Known Limitations of NDB
 Cluster”.
+
+The running site has the same rules in provisioning/php/ndb-rules.php. Change both: tests/plugins/test_same_rules.py
+requires the same tables and the same messages.
 """
 
 from dataclasses import replace
@@ -14,6 +17,9 @@ KEY_SIZE_MAX, ROW_SIZE_MAX = 3072, 30000  # bytes
 COLUMNS_MAX = 512
 # The bytes of a text or blob in the row itself, with its header; NDB stores the rest in another table.
 TEXT_BYTES, JSON_BYTES = 272, 4016
+HIDDEN_KEY_BYTES = 8  # in a table without a primary key
+TEXT_SIZE_MAX = 65535  # bytes in the types text and blob
+FORMER_PRIMARY_KEY = "former_primary_key"  # the name of a primary key that has become a unique index
 CHARACTER_SIZES = {"latin1": 1, "ascii": 1, "binary": 1, "utf8": 3, "utf8mb3": 3}  # bytes; any other has at most 4
 
 
@@ -23,8 +29,8 @@ def adapt_table(table: Table, findings: Findings) -> None:
         findings.problems.append(f"the table {table.name} has an index on {unknown[0]}, and no such column")
         return
     _adapt_keys(table, findings)
-    _narrow_row(table, findings)
     _require_primary_key(table, findings)
+    _narrow_row(table, findings)
     _adapt_foreign_keys(table, findings)
     for column in table.columns.values():
         if column.type in BLOB_TYPES and column.default.upper() not in ("", "NULL") and column.default[0] != "(":
@@ -33,14 +39,17 @@ def adapt_table(table: Table, findings: Findings) -> None:
         findings.problems.append(f"the table {table.name} has more than the {COLUMNS_MAX} columns that NDB allows")
 
 
+def _count_string_bytes(table: Table, column: Column) -> int:
+    charset = column.charset or column.collation or table.charset or table.collation
+    return column.length * (1 if "binary" in column.type else CHARACTER_SIZES.get(charset.partition("_")[0], 4))
+
+
 def count_column_bytes(table: Table, column: Column) -> int:
     """The most bytes that a column needs in a row or in a key. NDB aligns columns to four bytes."""
     if column.type in BLOB_TYPES:
         return JSON_BYTES if column.type == "json" else TEXT_BYTES
     if column.type in STRING_TYPES:
-        charset = column.charset or column.collation or table.charset or table.collation
-        width = 1 if "binary" in column.type else CHARACTER_SIZES.get(charset.partition("_")[0], 4)
-        count = column.length * width + (2 if column.type.startswith("var") else 0)
+        count = _count_string_bytes(table, column) + (2 if column.type.startswith("var") else 0)
     else:
         count = FIXED_BYTES.get(column.type, 8)
     return -(-count // 4) * 4
@@ -98,6 +107,7 @@ def _index_copies(table: Table, key: Key, reason: str, findings: Findings) -> Ke
             f"{source.name[:50]}_first_{part.length}",
             "varchar" if source.type in TEXT_TYPES | {"char", "varchar"} else "varbinary",
             f"({part.length})",
+            modifiers=source.modifiers,
             charset=source.charset,
             collation=source.collation,
             expression=f"(left({quote_name(source.name)},{part.length}))",
@@ -107,7 +117,7 @@ def _index_copies(table: Table, key: Key, reason: str, findings: Findings) -> Ke
         if table.columns.setdefault(copy.name.lower(), copy) != copy:
             findings.problems.append(f"the table {table.name} has a column {copy.name}; its index {key} needs the name")
         parts.append(KeyPart(copy.name))
-    adapted = Key("UNIQUE", "" if key.kind == "PRIMARY" else key.name, parts)
+    adapted = Key("UNIQUE", FORMER_PRIMARY_KEY if key.kind == "PRIMARY" else key.name, parts)
     if _explain_key(table, adapted):
         findings.problems.append(f"the table {table.name} has the unique index {key}, and {reason}")
     else:
@@ -119,7 +129,8 @@ def _narrow_row(table: Table, findings: Findings) -> None:
     """Store the widest strings as texts until the row fits. Columns of an index come last, and lose it."""
 
     def count_row_bytes() -> int:
-        return sum(count_column_bytes(table, column) for column in table.columns.values())
+        hidden_bytes = 0 if table.primary_key else HIDDEN_KEY_BYTES
+        return hidden_bytes + sum(count_column_bytes(table, column) for column in table.columns.values())
 
     indexed = {part.column.lower() for key in table.keys for part in key.parts}
     needed = {part.column.lower() for key in table.keys if key.is_unique for part in key.parts}
@@ -134,7 +145,8 @@ def _narrow_row(table: Table, findings: Findings) -> None:
     changed = []
     while candidates and count_row_bytes() > ROW_SIZE_MAX:
         column = candidates.pop(0)
-        column.type, column.arguments = "text" if column.type == "varchar" else "blob", ""  # both hold 65535 bytes
+        prefix = "medium" if _count_string_bytes(table, column) > TEXT_SIZE_MAX else ""
+        column.type, column.arguments = prefix + ("text" if column.type == "varchar" else "blob"), ""
         changed.append(column.name)
     if count_row_bytes() > ROW_SIZE_MAX:
         findings.problems.append(
@@ -154,7 +166,8 @@ def _require_primary_key(table: Table, findings: Findings) -> None:
     if table.primary_key or not counter:
         return
     for key in table.keys:
-        if key.is_unique and not any(table.columns[part.column.lower()].is_nullable for part in key.parts):
+        columns = [table.columns.get(part.column.lower()) for part in key.parts]  # an expression has none
+        if key.is_unique and all(column and not column.is_nullable for column in columns):
             # The index stays: WordPress's dbDelta would add it again.
             table.keys.insert(0, Key("PRIMARY", "PRIMARY", key.parts))
             findings.remarks.append(f"add a primary key like the index {key} to {table.name}: NDB needs one")

@@ -12,6 +12,9 @@ from provisioning.dumps.tokens import Tokens
 ADAPTED = [
     ("a varchar(8000) DEFAULT NULL, b varchar(191)", "`a` text DEFAULT NULL,\n  `b` varchar(191)", "store a of t as"),
     ("a varchar(8000) NOT NULL DEFAULT 'x'", "`a` text NOT NULL DEFAULT ('x')", "as text"),
+    ("a varchar(16384)", "`a` mediumtext", "as text"),
+    ("a varchar(7498)", "`a` text", "as text"),  # NDB adds a hidden key
+    ("a varchar(7498), b int PRIMARY KEY", "`a` varchar(7498)", ""),
     ("a varbinary(40000)", "`a` blob", "as text"),
     ("a varchar(8000) CHARACTER SET latin1", "`a` varchar(8000) CHARACTER SET latin1", ""),
     ("a varchar(200), UNIQUE KEY u (a(191))", "UNIQUE KEY `u` (`a`)", "make whole values unique"),
@@ -27,7 +30,12 @@ ADAPTED = [
         "  UNIQUE KEY `u` (`b`,`a_first_100`)",
         "keep the index u of t unique",
     ),
-    ("a varchar(2000) NOT NULL, PRIMARY KEY (a(100))", "UNIQUE KEY (`a_first_100`)", "keep the index PRIMARY"),
+    (
+        "a varchar(2000) NOT NULL, PRIMARY KEY (a(100))",
+        "UNIQUE KEY `former_primary_key` (`a_first_100`)",
+        "keep the index PRIMARY",
+    ),
+    ("a text BINARY, UNIQUE KEY u (a(9))", "`a_first_9` varchar(9) binary GENERATED", "keep the index u"),
     ("a int NOT NULL AUTO_INCREMENT, UNIQUE KEY a (a)", "PRIMARY KEY (`a`),\n  UNIQUE KEY", "add a primary key"),
     ("a int, FOREIGN KEY (a) REFERENCES p (id) ON UPDATE CASCADE", "REFERENCES `p` (`id`)\n", "no ON UPDATE CASCADE"),
     ("a text NOT NULL DEFAULT 'none'", "DEFAULT ('none')", ""),
@@ -42,6 +50,16 @@ ADAPTED = [
         "",
     ),
     ("a decimal(9,2) DEFAULT -1.50e0, b bit(2) DEFAULT b'1'", "-1.50e0,\n  `b` bit(2) DEFAULT b'1'", ""),
+]
+# Definitions; a part of the problem.
+REFUSED = [
+    ("a text, FULLTEXT KEY f (a)", "the FULLTEXT index f"),
+    ("a text, UNIQUE KEY u (a) USING HASH", "the unique index u, and NDB does not index texts"),
+    ("a int NOT NULL AUTO_INCREMENT, KEY a (a)", "AUTO_INCREMENT and no primary key"),
+    ("a int, b text, FOREIGN KEY (a) REFERENCES p (id) ON DELETE CASCADE", "a foreign key that NDB cannot have"),
+    ("a vector(3)", "the unknown type vector"),
+    ("a int, KEY k (b)", "no such column"),
+    (", ".join(f"c{number} char(255)" for number in range(30)), "rows of up to 30608 bytes"),
 ]
 
 
@@ -68,17 +86,6 @@ def test_adapted_table_stays_as_it_is(definitions: str) -> None:
     assert adapt(sql[sql.index("(") + 1 : sql.rindex(")")]) == (sql, Findings())
 
 
-@pytest.mark.parametrize(
-    ("definitions", "problem"),
-    [
-        ("a text, FULLTEXT KEY f (a)", "the FULLTEXT index f"),
-        ("a text, UNIQUE KEY u (a) USING HASH", "the unique index u, and NDB does not index texts"),
-        ("a int NOT NULL AUTO_INCREMENT, KEY a (a)", "AUTO_INCREMENT and no primary key"),
-        ("a int, b text, FOREIGN KEY (a) REFERENCES p (id) ON DELETE CASCADE", "a foreign key that NDB cannot have"),
-        ("a vector(3)", "the unknown type vector"),
-        ("a int, KEY k (b)", "no such column"),
-        (", ".join(f"c{number} char(255)" for number in range(30)), "rows of up to 30600 bytes"),
-    ],
-)
+@pytest.mark.parametrize(("definitions", "problem"), REFUSED)
 def test_table_that_cannot_be_adapted_is_a_problem(definitions: str, problem: str) -> None:
     assert [problem in line for line in adapt(definitions)[1].problems] == [True]
