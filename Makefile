@@ -5,7 +5,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation and not plugins
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -17,13 +17,14 @@ export PATH := $(PATH):$(CURDIR)/$(VENV)/bin
 ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 # What the lab uses of Debian: system containers and virtual machines, the mirror's builders, the registry; below, what
-# compiles NDB.
+# compiles NDB; last, what tests the site's PHP files.
 PACKAGES := ca-certificates chromium debootstrap dnsmasq-base dpkg-dev e2fsprogs fdisk gcc genisoimage gpg gpg-agent gpgv iproute2 iptables \
 	docker-registry dovecot-imapd libc6-dev lxc lxcfs mmdebstrap nftables openssh-client openssl patchelf python3-venv qemu-system-x86 restic skopeo tinyproxy-bin umoci \
 	binutils bison cmake g++ liblz4-dev libncurses-dev libssl-dev libtirpc-dev libzstd-dev ninja-build pkg-config \
-	rpcsvc-proto zlib1g-dev zstd
+	rpcsvc-proto zlib1g-dev zstd \
+	mariadb-server php-cli php-mbstring php-mysql php-xml
 
-.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner sabotage quiet unit check bench setup lock clean
+.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner plugins sabotage quiet unit check bench setup lock clean
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -34,6 +35,7 @@ test: setup check ## unit tests, then the lab built from nothing, every feature 
 	$(RUN)/python -m lab down --delete
 	$(ONLY_LOOPBACK) $(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
 	$(RUN)/pytest tests features -m "(lab or acceptance or disruptive or short) and not long and $(USUAL)" --chaos lab --drills 3 --seed $(SEED)
+	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins/test_tables_on_ndb.py
 	$(RUN)/pytest tests/sabotage -m sabotage --chaos lab --mutations 10 --seed $(SEED)
 
 drills: setup ## all drills on the lab's target, while visitors and editors use it; 75 minutes
@@ -72,6 +74,11 @@ owner: setup ## the guide's file and the existing site in SITE=FOLDER are certif
 	$(if $(SITE),,$(error name a site as docs/backups.md describes it: make owner SITE=FOLDER))
 	$(RUN)/pytest tests/target/test_owner.py; code=$$?; $(RUN)/python -m lab down; exit $$code
 
+plugins: export HAPROOF_PLUGINS := $(PLUGINS)
+plugins: setup ## WordPress with a test plugin, and with the plugins in PLUGINS=FOLDER, on NDB on loopback; 2 to 5 minutes
+	$(RUN)/python -m lab.mirror build
+	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins
+
 sabotage: setup ## mutation tests: misconfigure the lab on purpose, a scenario must fail each time; up to 90 minutes
 	$(CONTINUED) tests/sabotage -m sabotage --chaos lab --seed $(SEED)
 
@@ -94,12 +101,13 @@ bench: setup ## how long things take here, as a table; not a test. COLD=1: every
 
 setup: $(VENV)/.synced ## system packages and the Python environment
 
-# Debian starts a mail server with its package; only the lab and the tests need one, and they start their own.
+# Debian starts mail and database servers with their packages; only the lab and the tests need them, and start their own.
 $(VENV)/.synced: requirements.lock Makefile
 	@missing=$$(for p in $(PACKAGES); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \
 	if [ -n "$$missing" ]; then echo "installing" $$missing; \
 	$(SUDO) apt-get -qq update && DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get -qq -y --no-install-recommends install $$missing >/dev/null; fi; \
-	case $$missing in *dovecot*) $(SUDO) systemctl disable --now dovecot.service dovecot.socket 2>/dev/null || true;; esac
+	case $$missing in *dovecot*) $(SUDO) systemctl disable --now dovecot.service dovecot.socket 2>/dev/null || true;; esac; \
+	case $$missing in *mariadb-server*) $(SUDO) systemctl disable --now mariadb.service 2>/dev/null || true;; esac
 	@test -x $(RUN)/uv || { $(PYTHON) -m venv $(VENV) && $(RUN)/python -m pip -q install --require-hashes -r requirements.uv.lock; }
 	@VIRTUAL_ENV=$(CURDIR)/$(VENV) $(RUN)/uv pip install -q --require-hashes -r requirements.lock
 	@# The mirror compiles Kubernetes; Debian's own Go is too old for it, so a machine without one gets it from here.

@@ -1,0 +1,53 @@
+<?php
+/** Makes plugins work on MySQL NDB Cluster (docs/plugins.md). Runs in wp-config.php, and writes no file. */
+
+namespace Haproof\Ndb;
+
+use function Haproof\add_hook;
+
+require_once __DIR__ . '/hooks.php';
+require_once __DIR__ . '/ndb-notices.php';
+
+// Spaces and comments, and the start of a comment that MySQL runs.
+const STATEMENT_START = '(?:\s++|/\*!\d*+|/\*.*?\*/|(?:--\s|#)[^\n]*+)*+';
+
+add_hook('query', __NAMESPACE__ . '\filter_query', PHP_INT_MAX);
+add_hook('all_admin_notices', __NAMESPACE__ . '\show_notices', 10, 0);
+add_hook('admin_post_' . DISMISS_ACTION, __NAMESPACE__ . '\dismiss_notices', 10, 0);
+
+/** Sees every query, also with the owner's own db.php. */
+function filter_query($sql)
+{
+    $pattern = '~^' . STATEMENT_START . '(?:CREATE|ALTER|DROP\s+INDEX|SAVEPOINT)\b~is';
+    if (!is_string($sql) || !preg_match($pattern, $sql) || !uses_ndb($database = find_caller())) {
+        return $sql;
+    }
+    require_once __DIR__ . '/ndb-statements.php';
+    $findings = new Findings();
+    $adapted = adapt_statement($sql, fn($query) => read_row($database, $query), $findings);
+    array_map(fn($remark) => report('info', $remark), $findings->remarks);
+    array_map(fn($problem) => report('error', $problem), $findings->problems);
+    return $adapted;
+}
+
+/** The connection that runs the query. A plugin may have one of its own, to another server. */
+function find_caller(): object
+{
+    $callers = array_column(debug_backtrace(DEBUG_BACKTRACE_PROVIDE_OBJECT | DEBUG_BACKTRACE_IGNORE_ARGS), 'object');
+    return current(array_filter($callers, fn($caller) => $caller instanceof \wpdb)) ?: $GLOBALS['wpdb'];
+}
+
+/** A backup is also restored to a server without NDB, to test it. */
+function uses_ndb(object $database): bool
+{
+    return !strcasecmp(read_row($database, 'SELECT @@GLOBAL.default_storage_engine')[0] ?? '', 'ndbcluster');
+}
+
+/** The first row of a query, as a list; null if it has none or fails. */
+function read_row(object $database, string $sql): ?array
+{
+    $suppressed = $database->suppress_errors();
+    $row = $database->get_row($sql, ARRAY_N);
+    $database->suppress_errors($suppressed);
+    return $row;
+}

@@ -1,0 +1,133 @@
+"""A real NDB cluster on loopback, from the programs of the lab's mirror and with the settings of an environment."""
+
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from common.poll import NotYet, poll
+from environments.model import Environment
+from lab.mirror.cache import Recipe, builds
+from lab.mirror.recipes.mysql import LOADER, ClusterPrograms, SqlPrograms
+from lab.paths import Paths
+
+DATA_NODES = (2, 3)
+OPERATIONS_MAX = 3000  # in a transaction: less than any environment allows, so that tests reach it quickly
+CLUSTER_CONFIG = """\
+[ndbd default]
+NoOfReplicas=2
+DataMemory={ndb.data_memory_mib}M
+DataDir={folder}
+AutomaticThreadConfig=0
+MaxNoOfExecutionThreads=2
+SchedulerSpinTimer=0
+FragmentLogFileSize=8M
+MaxDMLOperationsPerTransaction={operations}
+{parameters}
+[ndb_mgmd]
+NodeId=1
+HostName=127.0.0.1
+PortNumber={port}
+DataDir={folder}
+[ndbd]
+NodeId=2
+HostName=127.0.0.1
+[ndbd]
+NodeId=3
+HostName=127.0.0.1
+[mysqld]
+[api]
+"""
+
+
+@cache
+def build_recipe(recipe: Recipe) -> Path:
+    """The recipe's folder in the mirror's cache; builds it if it is missing."""
+    return builds(Paths.default()).ensure(recipe, {need.name: build_recipe(need) for need in recipe.needs}, print)
+
+
+def find_free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
+def create_command(program: str) -> list[str]:
+    """The start of a command line for mysqld or its client, which bring their own libraries."""
+    root = build_recipe(SqlPrograms())
+    libraries = root / "libraries"
+    return [str(libraries / LOADER), "--library-path", str(libraries), str(root / "bin" / program), "--no-defaults"]
+
+
+@dataclass
+class LiveNdb:
+    folder: Path
+    management_port: int
+
+    @property
+    def socket(self) -> Path:
+        return self.folder / "mysql.sock"
+
+    def create_client_command(self, database: str) -> list[str]:
+        return [*create_command("mysql"), "-S", str(self.socket), "-uroot", "-NBr", f"--database={database}"]
+
+    def query(self, sql: str, database: str = "") -> list[list[str]]:
+        """The rows of `sql`, run as root; raises RuntimeError with the server's message."""
+        command = self.create_client_command(database)
+        done = subprocess.run(command, input=f"SET NAMES utf8mb4; {sql}", capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise RuntimeError(done.stderr.strip())
+        return [line.split("\t") for line in done.stdout.splitlines()]
+
+
+@contextmanager
+def run_server(command: list, log: Path) -> Iterator[subprocess.Popen]:
+    command = ["setpriv", "--pdeathsig=KILL", *command]  # else some outlive a test run that is killed
+    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextmanager
+def live_ndb(environment: Environment) -> Iterator[LiveNdb]:
+    """Yield a cluster of two data nodes and one SQL node, which listens on a Unix socket only."""
+    programs, sql_programs = build_recipe(ClusterPrograms()) / "bin", build_recipe(SqlPrograms())
+    with ExitStack() as stack:
+        # Not pytest's folder: its path is too long for a socket.
+        folder = Path(tempfile.mkdtemp(prefix="ndb-"))
+        stack.callback(shutil.rmtree, folder)
+        cluster, ndb = LiveNdb(folder, find_free_port()), environment.ndb
+        parameters = "\n".join(f"{name}={value}" for name, value in ndb.parameters.items())
+        config = CLUSTER_CONFIG.format(
+            operations=OPERATIONS_MAX, ndb=ndb, folder=folder, parameters=parameters, port=cluster.management_port
+        )
+        (folder / "config.ini").write_text(config)
+        connect = f"--ndb-connectstring=127.0.0.1:{cluster.management_port}"
+        management = ["--nodaemon", "--config-cache=false", "--bind-address=127.0.0.1", "-f", folder / "config.ini"]
+        stack.enter_context(run_server([programs / "ndb_mgmd", *management], folder / "management.log"))
+        for node in DATA_NODES:
+            data = [programs / "ndbmtd", "--foreground", f"--ndb-nodeid={node}", connect, "--connect-retry-delay=1"]
+            stack.enter_context(run_server(data, folder / f"data-{node}.log"))
+        server = [*create_command("mysqld"), "--user=root", f"--datadir={folder}/sql", f"--basedir={sql_programs}"]
+        server += [f"--lc-messages-dir={sql_programs}/share", "--performance-schema=OFF", "--disable-log-bin"]
+        server += ["--innodb-flush-method=nosync", "--innodb-buffer-pool-size=64M", "--secure-file-priv=NULL"]
+        subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
+        server += ["--ndbcluster", connect, f"--default-storage-engine={ndb.default_storage_engine}", "--mysqlx=0"]
+        server += ["--default-tmp-storage-engine=InnoDB", "--skip-networking", f"--socket={cluster.socket}"]
+        stack.enter_context(run_server(server, folder / "sql.log"))
+
+        def creates_tables() -> bool:
+            try:
+                cluster.query("CREATE DATABASE IF NOT EXISTS ready; CREATE TABLE ready.t (a int) ENGINE=ndbcluster")
+            except RuntimeError as error:
+                raise NotYet(f"{error}; {(folder / 'sql.log').read_text()[-500:]}") from None
+            return True
+
+        poll("NDB", creates_tables, timeout_s=180)
+        yield cluster

@@ -1,0 +1,106 @@
+"""The WordPress of the lab's image with haproof's files for NDB, run by this computer's PHP on a `LiveNdb`."""
+
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from common.poll import poll
+from lab.mirror.recipes.wordpress import WordPress
+from tests.support.live_ndb import LiveNdb, build_recipe, find_free_port
+from tests.support.processes import list_children
+
+ROOT = Path(__file__).parents[2]
+SCRIPTS = ROOT / "tests/plugins/php"
+PASSWORD = "a password for tests"
+
+
+@dataclass
+class PluginSite:
+    cluster: LiveNdb
+    folder: Path
+    database: str
+    port: int
+
+    @classmethod
+    def install(cls, cluster: LiveNdb, folder: Path, database: str) -> "PluginSite":
+        site = cls(cluster, folder, database, find_free_port())
+        shutil.copytree(build_recipe(WordPress()) / "root/usr/src/wordpress", site.root)
+        shutil.copy(SCRIPTS / "wp-config.php", site.root)
+        (folder / "php.log").touch()
+        cluster.query(f"CREATE DATABASE {database}")
+        site.run("install", PASSWORD)
+        return site
+
+    @property
+    def root(self) -> Path:
+        return self.folder / "html"
+
+    @property
+    def url(self) -> str:
+        return f"http://127.0.0.1:{self.port}"
+
+    @property
+    def log(self) -> str:
+        return (self.folder / "php.log").read_text()
+
+    def start_php(self, *arguments: str | Path, **options: Any) -> subprocess.Popen:
+        settings = {"error_log": self.folder / "php.log", "sendmail_path": f"'cat >> {self.folder}/mail'"}
+        settings |= {"display_errors": "0", "memory_limit": "512M"}
+        variables = {"ROOT": self.root, "URL": self.url, "DATABASE": self.database, "SOCKET": self.cluster.socket}
+        variables |= {"HAPROOF_PHP": ROOT / "provisioning/php", "PHP_CLI_SERVER_WORKERS": "4"}
+        command = ["php", *(f"-d{name}={value}" for name, value in settings.items()), *arguments]
+        return subprocess.Popen(command, env=os.environ | variables, text=True, **options)
+
+    def start(self, script: str, *arguments: Any) -> subprocess.Popen:
+        """Start a file of SCRIPTS as the administrator. It gets `arguments` as `$arguments`."""
+        return self.start_php(SCRIPTS / "run.php", script, json.dumps(arguments), stdout=subprocess.PIPE)
+
+    def finish(self, process: subprocess.Popen) -> Any:
+        """The value that a started file returns."""
+        output, _ = process.communicate()
+        assert process.returncode == 0, f"{output[-2000:]}\n{self.log[-2000:]}"
+        return json.loads(output.splitlines()[-1])
+
+    def run(self, script: str, *arguments: Any) -> Any:
+        return self.finish(self.start(script, *arguments))
+
+    def query(self, sql: str) -> list[list[str]]:
+        """Run SQL without WordPress."""
+        return self.cluster.query(sql, self.database)
+
+    def describe(self, table: str) -> str:
+        return "\n".join(row[-1] for row in self.query(f"SHOW CREATE TABLE {table}"))
+
+    def list_engines(self) -> dict[str, str]:
+        return dict(
+            self.query("SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = SCHEMA()")
+        )
+
+    def list_notices(self) -> list[str]:
+        rows = self.query("SELECT option_value FROM wp_options WHERE option_name LIKE 'haproof_ndb_notice_%'")
+        return [row[0] for row in rows if row[0]]
+
+    @contextmanager
+    def serving(self) -> Iterator[None]:
+        def listens() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+        with self.start_php("-S", f"127.0.0.1:{self.port}", "-t", self.root, stderr=subprocess.DEVNULL) as server:
+            try:
+                poll("PHP's web server", listens, timeout_s=30, interval_s=0.05)
+                yield
+            finally:
+                for pid in [*list_children(server.pid), server.pid]:
+                    os.kill(pid, signal.SIGKILL)
+
+    def log_in(self, browser: Any, user: str = "editor") -> None:
+        browser.post(f"{self.url}/wp-login.php", data={"log": user, "pwd": PASSWORD}, allow_redirects=False)
