@@ -12,6 +12,8 @@ require_once __DIR__ . '/ndb-notices.php';
 const STATEMENT_START = '(?:\s++|/\*!\d*+|/\*.*?\*/|(?:--\s|#)[^\n]*+)*+';
 
 add_hook('query', __NAMESPACE__ . '\filter_query', PHP_INT_MAX);
+// The first hook after WordPress has connected, and before its first query.
+add_hook('enable_loading_object_cache_dropin', __NAMESPACE__ . '\enable_retries');
 add_hook('all_admin_notices', __NAMESPACE__ . '\show_notices', 10, 0);
 add_hook('admin_post_' . DISMISS_ACTION, __NAMESPACE__ . '\dismiss_notices', 10, 0);
 
@@ -28,6 +30,17 @@ function filter_query($sql)
     array_map(fn($remark) => report('info', $remark), $findings->remarks);
     array_map(fn($problem) => report('error', $problem), $findings->problems);
     return $adapted;
+}
+
+/** Replaces WordPress's own class for the database, and no other. Returns the filter's value as it is. */
+function enable_retries($value)
+{
+    global $wpdb;
+    if (get_class($wpdb) === \wpdb::class) {
+        require_once __DIR__ . '/ndb-retries.php';
+        $wpdb = RetryingDatabase::take_over($wpdb);
+    }
+    return $value;
 }
 
 /** The connection that runs the query. A plugin may have one of its own, to another server. */

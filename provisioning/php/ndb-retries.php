@@ -1,0 +1,169 @@
+<?php
+/** Repeats statements that NDB has rolled back and InnoDB would have run, and reports those that still fail. */
+
+namespace Haproof\Ndb;
+
+/** WordPress's class for the database. All its methods for queries end in `query`. */
+class RetryingDatabase extends \wpdb
+{
+    // After these errors NDB has rolled the transaction back: lock wait, deadlock, and its class “temporary error”.
+    // A lost connection, an unknown result (1296) and a failed commit (1180) are not among them.
+    private const ROLLED_BACK = [1205, 1213, 1297];
+    private const NO_FULLTEXT_INDEX = [1191, 1214];
+    // NDB's own codes for a transaction with more operations than its limit or its memory allows.
+    private const TOO_LARGE = '/^Got (temporary )?error (233|261|921) /';
+    // For a whole request, so that requests do not pile up while the cluster is in trouble.
+    private const RETRY_TIME_MAX_S = 10;
+    private const BATCH_ROWS = 1000;
+
+    private bool $is_in_transaction = false;
+    /** False once the session may have a state that a rollback does not restore, or that this class cannot follow. */
+    private bool $is_session_known = true;
+    private float $retry_time_s = 0;
+
+    /** An object with the connection and the settings of `$original`. */
+    public static function take_over(\wpdb $original): self
+    {
+        $database = (new \ReflectionClass(self::class))->newInstanceWithoutConstructor();
+        $copy = static function () use ($original, $database): void {
+            foreach (get_object_vars($original) as $name => $value) {
+                $database->$name = $value;
+            }
+        };
+        $copy->bindTo(null, \wpdb::class)(); // also its private properties
+        return $database;
+    }
+
+    /** With the handle, a plugin can start a transaction without `query`. */
+    public function __get($name)
+    {
+        $this->is_session_known = $this->is_session_known && $name !== 'dbh';
+        return parent::__get($name);
+    }
+
+    public function query($query)
+    {
+        $check = $this->check_current_query;
+        $result = parent::query($query);
+        if ($result === false && $this->last_error) {
+            $result = $this->recover($query, function (string $sql) use ($check) {
+                $this->check_current_query = $check;
+                return parent::query($sql);
+            });
+        }
+        $this->follow_session((string) $query);
+        return $result;
+    }
+
+    /** A transaction that NDB has rolled back counts as open until the plugin ends it. */
+    private function follow_session(string $sql): void
+    {
+        $words = 'START\s+TRANSACTION|BEGIN|COMMIT|ROLLBACK|SET|XA|LOCK|CALL|CREATE\s+TEMPORARY';
+        if (!preg_match('~^' . STATEMENT_START . "($words)\\b(.*)~is", $sql, $match)) {
+            return;
+        }
+        [$verb, $rest] = [strtoupper($match[1]), $match[2]];
+        if ($verb === 'COMMIT' || $verb === 'ROLLBACK') {
+            $this->is_in_transaction = $this->is_in_transaction && preg_match('/\b(TO|CHAIN)\b/i', $rest);
+        } elseif ($verb === 'BEGIN' || strpos($verb, 'START') === 0) {
+            $this->is_in_transaction = true;
+        } elseif ($verb !== 'SET' || preg_match('/autocommit|completion_type|ndb_|transaction_allow/i', $rest)) {
+            $this->is_session_known = false;
+        }
+    }
+
+    /** Whether the statement is a transaction of its own, and has no effect that outlasts a rollback. */
+    private function is_repeatable(string $sql): bool
+    {
+        return $this->is_session_known
+            && !$this->is_in_transaction
+            && preg_match('~^' . STATEMENT_START . '(?:SELECT|INSERT|UPDATE|DELETE|REPLACE)\b~is', $sql)
+            && !preg_match('/@\w+\s*:=|_LOCK\s*\(/i', $sql);
+    }
+
+    /** Zero if WordPress itself has refused the last statement. */
+    private function read_error_number(): int
+    {
+        return $this->dbh instanceof \mysqli && $this->dbh->error === $this->last_error ? $this->dbh->errno : 0;
+    }
+
+    /** @param callable $run runs a statement once, and returns what `query` does */
+    private function recover(string $sql, callable $run)
+    {
+        $result = false;
+        if ($this->is_repeatable($sql)) {
+            $result = $this->retry($sql, $run);
+            if ($result === false && preg_match(self::TOO_LARGE, $this->last_error) && is_plain_delete($sql)) {
+                $result = $this->delete_in_batches(rtrim($sql, "; \t\r\n"), $run);
+            }
+        }
+        if ($result === false) {
+            $this->report_error($sql);
+        }
+        return $result;
+    }
+
+    /** Repeats the statement that has just failed, as long as its error allows that. */
+    private function retry(string $sql, callable $run)
+    {
+        $result = false;
+        while (
+            $result === false
+            && in_array($this->read_error_number(), self::ROLLED_BACK, true)
+            && !preg_match(self::TOO_LARGE, $this->last_error)
+            && $this->retry_time_s < self::RETRY_TIME_MAX_S
+        ) {
+            $started_s = microtime(true);
+            usleep(random_int(50000, 250000)); // at random, or two statements in a deadlock would meet again
+            $result = $run($sql);
+            $this->retry_time_s += microtime(true) - $started_s;
+        }
+        return $result;
+    }
+
+    private function delete_in_batches(string $sql, callable $run)
+    {
+        [$limit, $total] = [self::BATCH_ROWS, 0];
+        while ($limit) {
+            $batch = "$sql\nLIMIT $limit";
+            $count = $run($batch);
+            $count = $count === false ? $this->retry($batch, $run) : $count;
+            if ($count === false) {
+                // Each part of a long text is an operation.
+                $limit = preg_match(self::TOO_LARGE, $this->last_error) ? intdiv($limit, 10) : 0;
+                continue;
+            }
+            $total += $count;
+            if ($count < $limit) {
+                return $this->rows_affected = $total;
+            }
+        }
+        return false;
+    }
+
+    private function report_error(string $sql): void
+    {
+        $number = $this->read_error_number();
+        if (preg_match(self::TOO_LARGE, $this->last_error)) {
+            report('error', 'a statement has failed because it changes too many rows at once: raise '
+                . 'MaxNoOfConcurrentOperations and SharedGlobalMemory in ndb.parameters');
+        } elseif (in_array($number, self::NO_FULLTEXT_INDEX, true) && stripos($sql, 'AGAINST') !== false) {
+            report('error', 'a search with MATCH has failed: NDB has no FULLTEXT index');
+        } elseif ($number === 1205 && $this->is_in_transaction) {
+            report('error', 'a transaction has waited too long for a lock, and NDB has rolled all of it back: raise '
+                . 'TransactionDeadlockDetectionTimeout in ndb.parameters');
+        } elseif ($number === 1005) {
+            report('error', "$this->last_error The cluster may be at a limit: raise MaxNoOfTables, "
+                . 'MaxNoOfOrderedIndexes and MaxNoOfAttributes in ndb.parameters');
+        }
+    }
+}
+
+/** Whether batches delete the same rows: the statement has one table, no limit, and no condition on other rows. */
+function is_plain_delete(string $sql): bool
+{
+    $code = preg_replace('/\'(?:[^\'\\\\]++|\\\\.)*+\'|"(?:[^"\\\\]++|\\\\.)*+"|`[^`]*+`/s', ' x ', $sql);
+    return $code !== null
+        && preg_match('/^\s*DELETE\s+FROM\s/i', $code)
+        && !preg_match('~\b(SELECT|TABLE|USING|LIMIT|RAND)\b|/\*|--\s|#~i', $code);
+}
