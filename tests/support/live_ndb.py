@@ -27,6 +27,11 @@ AutomaticThreadConfig=0
 MaxNoOfExecutionThreads=2
 SchedulerSpinTimer=0
 FragmentLogFileSize=8M
+# On a busy computer, nodes must not take each other for dead.
+HeartbeatIntervalDbDb=30000
+HeartbeatIntervalDbApi=30000
+TimeBetweenWatchDogCheck=60000
+TimeBetweenWatchDogCheckInitial=60000
 MaxDMLOperationsPerTransaction={operations}
 {parameters}
 [ndb_mgmd]
