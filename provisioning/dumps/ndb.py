@@ -2,6 +2,9 @@
 
 No value gets shorter, and every change is a remark. The limits are in the MySQL manual under “Known Limitations of NDB
 Cluster”.
+
+The running site has the same rules in provisioning/php/ndb-rules.php. Change both: tests/plugins/test_same_rules.py
+requires the same tables and the same messages.
 """
 
 from dataclasses import replace
