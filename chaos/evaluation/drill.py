@@ -109,6 +109,7 @@ def _evaluate(history: History) -> DrillResult:
     by_importance = sorted(services, key=lambda service: get_service_order(service.name))
     lost = [summary.finding for summary in written if summary.finding.verdict is Verdict.REFUTED]
     findings = [*drill_findings, *lost, *(part.finding for parts in (by_importance, written) for part in parts)]
+    finding = select_deciding_finding(findings) if findings else Finding(Verdict.INCONCLUSIVE, "nothing was tested")
     return DrillResult(
         faults,
         services,
@@ -117,7 +118,19 @@ def _evaluate(history: History) -> DrillResult:
         get_recovery_s(history, faults),
         window_s,
         drill_findings,
-        select_deciding_finding(findings) if findings else Finding(Verdict.INCONCLUSIVE, "nothing was tested"),
+        _add_broken_promise(finding, by_importance),
+    )
+
+
+def _add_broken_promise(finding: Finding, services: Sequence[ServiceResult]) -> Finding:
+    """A service with a limit of the owner's that has failed is named, also if another reason comes first."""
+    broken = [
+        service.finding
+        for service in services
+        if service.finding.verdict is Verdict.REFUTED and service.allowed and service.allowed.promised_s is not None
+    ]
+    return (
+        finding if not broken or finding in broken else replace(finding, reason=f"{finding.reason}; {broken[0].reason}")
     )
 
 

@@ -80,6 +80,10 @@ BAD_DRILLS = {
         ("announcer-power", [Loss(SITE, 70, 6)], "lab", (("vip", 10),)),
         "in all, not served for 11.8 s (± 0.00 s), 10.0 s allowed by chaos.promises_s",
     ),
+    "owner allows 5 s, and posts are lost too": (
+        ("file-server-power", [Loss(("write/post",), 70, 5, how="lost")], "lab", (("vip", 5),)),
+        "5.0 s allowed by chaos.promises_s",
+    ),
     "owner allows 5 s, only pages are down": (("sql-power", [], "lab", (("vip", 5),)), "pages, inside: back after"),
 }
 
