@@ -24,6 +24,7 @@ from provisioning.dumps.output import write_sql
 from provisioning.dumps.plan import plan_import
 from provisioning.dumps.site import PREFIX
 from provisioning.dumps.unpack import read_chunks
+from provisioning.php import list_refused_files
 
 __all__ = [
     "CHARACTER_SIZES",
@@ -44,6 +45,7 @@ OWNER = "www-data"  # as in `nodes.nfs`, which only pyinfra's process can import
 CACHE = "wp-content/object-cache.php"
 # The endings of a dump's name. Other archives count only if there is no such file: they may contain the site's files.
 DUMP_ENDINGS, ARCHIVE_ENDINGS = (".sql", ".sql.gz"), (".gz", ".bz2", ".xz", ".zip")
+NAMES_MAX = 10  # of files in one remark
 MEMORY_RESERVE = 1.5  # room for growth; NDB also keeps 5 % for restarts
 
 
@@ -113,6 +115,11 @@ def read_existing_site(environment: Environment, folder: Path) -> ExistingSite:
         )
     if (folder / CACHE).exists():
         findings.remarks.append(f"leave out {CACHE}: it needs the old site's cache server")
+    if refused := list_refused_files(folder):
+        names = ", ".join(refused[:NAMES_MAX]) + (
+            f" and {len(refused) - NAMES_MAX} more" if refused[NAMES_MAX:] else ""
+        )
+        findings.remarks.append(f"copy dumps and logs, which visitors cannot download: {names}")
     if environment.ndb.default_storage_engine == "ndbcluster":
         findings.remarks.append(_describe_memory(environment, plan.memory_mib))
     return ExistingSite(folder.resolve(), dump.resolve(), tuple(findings.remarks), administrator=site.admin_user)

@@ -186,6 +186,14 @@ def test_command_prints_the_dump_unless_it_has_changed_since_the_plan(tmp_path: 
     assert b"cut off" in done.stderr
 
 
+def test_plan_names_dumps_and_logs(tmp_path: Path) -> None:
+    write_site(tmp_path, DUMP)
+    for name in ("debug.log", "old.sql.gz", "catalog.pdf"):
+        (tmp_path / "wp-content" / name).touch()
+    remark = "copy dumps and logs, which visitors cannot download: wp-content/debug.log, wp-content/old.sql.gz"
+    assert remark in read_existing_site(ENVIRONMENT, tmp_path).remarks
+
+
 def test_cache_of_the_old_server_is_left_out(tmp_path: Path) -> None:
     write_site(tmp_path, DUMP)
     for name in ("wp-content/object-cache.php", "wp-content/index.php", "files.zip"):
