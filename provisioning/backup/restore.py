@@ -16,6 +16,7 @@ from provisioning.action import ActionFailed
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time, list_messages
 from provisioning.backup.settings import DUMP, RESTIC
 from provisioning.clients.ssh import CommandResult
+from provisioning.php import create_copy_script
 
 LOG = logging.getLogger(__name__)
 Run = Callable[[str], CommandResult]
@@ -148,6 +149,7 @@ def create_serve_script(environment: Environment, configuration: str, password: 
     return f"""
 set -e
 umask 077
+{create_copy_script()}
 systemctl disable --quiet --now mysql 2> /dev/null || true
 rm -rf /var/lib/mysql
 install -d -o mysql -g mysql /var/lib/mysql /run/mysqld

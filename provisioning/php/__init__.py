@@ -1,7 +1,10 @@
 """The files that configure Apache, PHP and WordPress in the site's replicas, and the settings that they read."""
 
+import base64
+import gzip
 import json
 import re
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +25,15 @@ def read_files() -> dict[str, str]:
     if len(files) != len(paths):
         raise ValueError(f"two files in {SOURCES} have the same name")
     return files
+
+
+def create_copy_script(folder: str = FOLDER) -> str:
+    """The shell script that writes all files to a folder of a machine. They are packed, to fit in one argument."""
+    lines = [f"mkdir -p {shlex.quote(folder)}"]
+    for name, text in read_files().items():
+        packed = base64.b64encode(gzip.compress(text.encode(), mtime=0)).decode()
+        lines.append(f"echo {packed} | base64 -d | gunzip > {shlex.quote(f'{folder}/{name}')}")
+    return "\n".join(lines)
 
 
 def read_code(path: Path) -> str:

@@ -19,6 +19,4 @@ if (setting('internet_access')) {
     define('AUTOMATIC_UPDATER_DISABLED', true);
 }
 
-if (file_exists(__DIR__ . '/ndb.php')) {
-    require_once __DIR__ . '/ndb.php';
-}
+require_once __DIR__ . '/ndb.php';

@@ -32,7 +32,7 @@ from provisioning.backup.settings import create_access_files, write_files
 from provisioning.clients.proxmox import ProxmoxClient
 from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.nodes.texts import SQL_PACKAGES, render
-from provisioning.php import FOLDER, extra_configuration, read_files
+from provisioning.php import extra_configuration
 from provisioning.session import Session
 from steps.cluster.growth import delete_vm, find_free_address
 
@@ -128,8 +128,6 @@ def restore(
         restore_files(spare.run, snapshot)
     except BackupDamaged as error:
         raise AssertionError(f"expected a backup that can be restored: {error}") from error
-    spare.check("a folder for haproof's PHP files", f"mkdir -p {FOLDER}")
-    write_files(spare.shell, spare.machine, {f"{FOLDER}/{name}": text for name, text in read_files().items()})
     # The copy must not write to the site's users.
     configuration = extra_configuration(environment.model_copy(update={"mail": None}))
     database_password = secrets.token_hex(12)

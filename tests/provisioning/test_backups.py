@@ -49,6 +49,7 @@ from provisioning.backup.restore import (
 )
 from provisioning.clients.ssh import CommandResult
 from provisioning.nodes.texts import render
+from provisioning.php import create_copy_script, extra_configuration, read_files
 from tests.support.memory_target import BuildKilled, FakeShell, MemoryTarget, SavedSite, build
 from tests.support.restic import create_repository
 
@@ -407,6 +408,16 @@ def test_restore_scripts_have_valid_syntax(environment: Environment) -> None:
         create_open_script(environment),
     ):
         subprocess.run(["sh", "-n"], input=script, text=True, check=True)
+
+
+def test_restored_site_gets_the_php_files_that_its_configuration_names(
+    environment: Environment, tmp_path: Path
+) -> None:
+    script = create_serve_script(environment, extra_configuration(environment), "password")
+    assert create_copy_script() in script
+    assert len(script) < 128 * 1024, "Linux's limit for one argument"
+    subprocess.run(["sh", "-ec", create_copy_script(str(tmp_path))], check=True)
+    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == read_files()
 
 
 # Restore to a new target
