@@ -36,6 +36,7 @@ from load.run import (
     create_editor,
     create_header,
     insert_lines,
+    list_pages,
     resolve_target,
     run,
 )
@@ -174,6 +175,7 @@ def run_load_test(
     update = RollingUpdate(session, after_s=duration_s(segments) / 4) if rolling_update else None
     # The clean-up removes everything that drills have marked, so no drill may run at the same time.
     with session.locked("load"):
+        plan = _add_own_pages(session, options, plan)
         return folder, _run_and_report(session, options.command, plan, folder, say, listen_at, update)
 
 
@@ -210,13 +212,14 @@ def search_capacity(
 
     def run_trial(condition: str, rate: float, number: int, trial_folder: Path) -> LoadSummary:
         marks = () if condition == NO_FAULT else (EventMark(what=condition, began_s=0, ended_s=trial_s),)
-        trial_plan = create_trial_plan(rate, number)
+        trial_plan = create_trial_plan(rate, number).model_copy(update={"pages": plan.pages})
         if number > 1:
             _wait_for_site(session, trial_plan)
         return _run_and_report(session, options.command, trial_plan, trial_folder, lambda _: None, marks=marks)
 
     trials = Trials(session.environment, objective, folder, run_trial, say)
     with session.locked("capacity"):
+        plan = _add_own_pages(session, options, plan)  # once: all trials must visit the same pages
         folder.mkdir(parents=True)
         incomplete = ""
         try:
@@ -232,6 +235,14 @@ def search_capacity(
         raise LoadNotStarted(incomplete)
     CapacityResult(header=header, searched=tuple(trials.searched), incomplete=incomplete).keep(folder)
     return folder
+
+
+def _add_own_pages(session: Session, options: RunOptions, plan: Plan) -> Plan:
+    """The plan with the site's own pages; raises LoadNotStarted. Another site gets only the announced visitors."""
+    if options.to not in OWN_SITE:
+        return plan
+    check_site(session.environment, plan)
+    return plan.model_copy(update={"pages": list_pages(session.environment, plan)})
 
 
 def _wait_for_site(session: Session, plan: Plan) -> None:

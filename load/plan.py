@@ -25,7 +25,7 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
 
     Each worker has at most `in_flight_max` visits in progress, and does not send further visitors. Visitors pause
     for `think_s` on average between pages. Without `poisson_seed`, they arrive at even intervals. The names of new
-    posts and files start with `mark`.
+    posts and files start with `mark`. Visitors choose among the paths `pages`, or else the posts on the front page.
     """
 
     url: Url
@@ -42,6 +42,7 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
     editor: Editor | None = None
     contact: Contact = ""
     mark: str = "haproof-load-"
+    pages: tuple[str, ...] = ()
 
     @model_validator(mode="after")
     def _check_visits(self) -> "Plan":

@@ -15,7 +15,8 @@ from urllib.parse import urljoin
 
 import requests
 
-from environments.model import NO_EDGE, Environment
+from common.own_pages import find_own_pages
+from environments.model import NO_EDGE, Environment, Visit
 from load.plan import Editor, Plan
 from load.results import record
 from load.results.record import FILE, STARTED, RecordHeader
@@ -26,6 +27,7 @@ from provisioning.session import Session
 CHECK_TIMEOUT_S = 10
 END_TIMEOUT_S = 30  # for a process of the generator to exit
 SECRET_MIN = 32
+OWN_PAGES = 20  # each is opened once before the run
 
 
 class LoadNotStarted(Exception):
@@ -70,15 +72,32 @@ def create_editor(environment: Environment, target: LoadTarget) -> Editor:
     return Editor(user=site.admin_user, password=site.admin_password.reveal(), headers=target.headers)
 
 
-def check_site(environment: Environment, plan: Plan) -> None:
-    """Check that the first page returns 200 without a redirect; raises LoadNotStarted."""
-    url = str(plan.url)
+def _open_browser(environment: Environment, plan: Plan) -> requests.Session:
     # Only the environment's public host has `resolve` or `ca`; its session uses both.
     is_public_host = plan.resolve or plan.ca
     browser = PublicHost.of(environment.public_side).session() if is_public_host else requests.Session()
     browser.trust_env = False
     browser.proxies = {}  # visitors use no proxy either
     browser.headers["User-Agent"] = plan.user_agent
+    return browser
+
+
+def list_pages(environment: Environment, plan: Plan) -> tuple[str, ...]:
+    """Paths of the site's own pages, for `Plan.pages`; sends no request if no visit needs them."""
+    if not any(plan.weights.get(visit) for visit in (Visit.READ, Visit.COMMENT)):
+        return ()
+    with _open_browser(environment, plan) as browser:
+
+        def fetch(path: str) -> tuple[int, bytes]:
+            reply = browser.get(urljoin(str(plan.url), path), timeout=CHECK_TIMEOUT_S, allow_redirects=False)
+            return reply.status_code, reply.content
+
+        return tuple(find_own_pages(fetch, OWN_PAGES))
+
+
+def check_site(environment: Environment, plan: Plan) -> None:
+    """Check that the first page returns 200 without a redirect; raises LoadNotStarted."""
+    url, browser = str(plan.url), _open_browser(environment, plan)
     try:
         reply = browser.get(url, timeout=CHECK_TIMEOUT_S, allow_redirects=False)
     except requests.RequestException as error:

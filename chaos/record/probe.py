@@ -17,9 +17,9 @@ import tempfile
 import threading
 import time
 from abc import abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
-from itertools import cycle, islice
+from itertools import count, cycle, islice
 from typing import Annotated, ClassVar, Literal
 
 import pymysql
@@ -83,25 +83,28 @@ def source_ports(since_epoch_s: float) -> Iterator[int]:
 class VisitorProbe(NetworkProbe):
     """A request of a visitor. Any status but 200 is a failure.
 
-    With `whole_page`, so is any response but a complete page with most of `passages` (`common.page`).
+    With `whole_page`, so is any response but a complete page with most of `passages` (`common.page`). `other_pages` has
+    the passages of further paths, which take turns with `path`.
     """
 
     model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")  # a page may have any encoding
     path: str = "/"
     whole_page: bool = False
     passages: tuple[bytes, ...] = ()
+    other_pages: Mapping[str, tuple[bytes, ...]] = {}
+    _turns: Iterator[int] = PrivateAttr(default_factory=count)  # its next() is atomic
 
     @abstractmethod
-    def fetch(self) -> tuple[int, bytes]:
-        """The status and the body of the response; raises OSError and others without one."""
+    def fetch(self, path: str = "") -> tuple[int, bytes]:
+        """The status and the body of `path`, or of the probe's own; raises OSError and others without a response."""
 
     def check(self) -> None:
         """Reads the whole response."""
-        status, body = self.fetch()
-        if status != http.client.OK:
-            raise OSError(f"HTTP {status}")
-        if self.whole_page and (why := explain_incomplete_page(status, body, self.passages)):
-            raise OSError(why)
+        pages = [(self.path, self.passages), *self.other_pages.items()]
+        path, passages = pages[next(self._turns) % len(pages)]
+        status, body = self.fetch(path)
+        if (self.whole_page or status != http.client.OK) and (why := explain_incomplete_page(status, body, passages)):
+            raise OSError(why if path == self.path else f"{why} at {path}")
 
 
 class PageProbe(VisitorProbe):
@@ -138,10 +141,10 @@ class PageProbe(VisitorProbe):
                     raise
         raise OSError(f"{PORTS_TRIED} ports in a row are in use on this machine")
 
-    def fetch(self) -> tuple[int, bytes]:
+    def fetch(self, path: str = "") -> tuple[int, bytes]:
         """With HTTP/1.0, the body comes as it is, and ends with the connection."""
         # http.client takes three times the processor time, which the target may need.
-        request = f"GET {self.path} HTTP/1.0\r\nHost: {self.host}\r\nUser-Agent: haproof\r\n\r\n"
+        request = f"GET {path or self.path} HTTP/1.0\r\nHost: {self.host}\r\nUser-Agent: haproof\r\n\r\n"
         try:
             connection = self._connect()
         except (BlockingIOError, TimeoutError) as error:
@@ -173,12 +176,12 @@ class KeepAliveProbe(NetworkProbe):
 
     def send(self, method: str, body: str, headers: dict[str, str], name: str = "") -> int:
         """Send a request, and return the HTTP status. `name` is the host in the certificate, if that is not `host`."""
-        return self._exchange(method, body, headers, name)[0]
+        return self._exchange(method, self.path, body, headers, name)[0]
 
-    def _exchange(self, method: str, body: str, headers: dict[str, str], name: str) -> tuple[int, bytes]:
+    def _exchange(self, method: str, path: str, body: str, headers: dict[str, str], name: str) -> tuple[int, bytes]:
         connection = self._take_idle_connection() or self._connect(name)
         try:
-            connection.request(method, self.path, body or None, headers)
+            connection.request(method, path, body or None, headers)
             reply = connection.getresponse()
             content = reply.read()
         except BaseException:
@@ -218,9 +221,9 @@ class PublicPageProbe(VisitorProbe, KeepAliveProbe):
     kind: Literal["public-page"] = "public-page"
     name: str
 
-    def fetch(self) -> tuple[int, bytes]:
+    def fetch(self, path: str = "") -> tuple[int, bytes]:
         """Over a connection that is kept."""
-        return self._exchange("GET", "", {"User-Agent": "haproof"}, self.name)
+        return self._exchange("GET", path or self.path, "", {"User-Agent": "haproof"}, self.name)
 
 
 class SqlProbe(ServiceProbe):
@@ -413,9 +416,9 @@ def run_probes(plan: ProbePlan, record: Callable[[ProbeResult], None], stop: thr
             while probe.pending_max == 1 and due_s < time.monotonic():
                 due_s += probe.interval_s  # skip what was due while the last one was pending
 
-    begin_s, count = time.monotonic() + 0.05, len(plan.probes)
+    begin_s = time.monotonic() + 0.05
     starts = [
-        (begin_s + (number + at / count) * probe.interval_s, at)
+        (begin_s + (number + at / len(plan.probes)) * probe.interval_s, at)
         for at, probe in enumerate(plan.probes)
         for number in range(probe.pending_max)
     ]

@@ -26,6 +26,7 @@ from chaos.record.sql import SiteDatabase
 from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWriter, WritePlan
 from chaos.state import TargetState
 from chaos.timers import EDITOR_TIMEOUT_S
+from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page, find_passages
 from common.poll import NotYet, poll
 from environments.model import Environment, Machine
@@ -37,14 +38,15 @@ from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.clients.ssh import Shell
 
 # A small PHP file: a complete page takes 60 ms of processor time, too much for 20 probes a second. But the small file
-# needs no database, so the front page is requested as well, once a second.
+# needs no database, so whole pages are requested as well, once a second.
 PATH, FRONT_PAGE = "/wp-includes/version.php", "/"
 API_PORT, NFS_PORT, MANAGEMENT_PORT = 6443, 2049, 1186
 PAGE_INTERVAL_S, PAGE_TIMEOUT_S = 1.0, PAGE_RESPONSE_MAX_S
 LONG_TIMEOUT_INTERVAL_S, LONG_TIMEOUT_S = 0.5, 20.0
 INTERVAL_S, SLOW_INTERVAL_S = 0.05, 0.2  # the second for probes that start programs or write
 ROW_INTERVAL_S, POST_INTERVAL_S, UPLOAD_INTERVAL_S = 0.1, 1.5, 2.0
-PAGE_COPIES = 2  # of the front page, to find the texts that do not change with each request
+OWN_PAGES = 3  # take turns with the front page; few, so that one that fails is requested several times in a fault
+PAGE_COPIES = 2  # of each page, to find the texts that do not change with each request
 CONFIG_MAP = "haproof-drill"  # the ConfigMap that the API probes write to
 VOLUME_MOUNTS = f"/var/lib/kubelet/pods/*/volumes/kubernetes.io~nfs/{VOLUME}"
 # Scripts for SshProbe: each prints one line for each line that it reads. LOOP calls the script's function `check`; the
@@ -161,20 +163,27 @@ def create_visitor_probes(environment: Environment) -> list[PageProbe | PublicPa
 
 
 def learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
-    """A probe that demands the content which its page has now; raises DeadlineExceeded without a whole page."""
+    """A probe that also visits the site's own pages, and demands the content which each has now.
 
+    Raises DeadlineExceeded without a whole page.
+    """
+    passages = _read_passages(probe, probe.path)
+    other_pages = {path: _read_passages(probe, path) for path in find_own_pages(probe.fetch, OWN_PAGES)}
+    return probe.model_copy(update={"passages": passages, "other_pages": other_pages})
+
+
+def _read_passages(probe: PageProbe | PublicPageProbe, path: str) -> tuple[bytes, ...]:
     def fetch_page() -> bytes:
         try:
-            status, body = probe.fetch()
+            status, body = probe.fetch(path)
         except (OSError, HTTPException) as error:
             raise NotYet(f"{type(error).__name__}: {error}") from error
         if why := explain_incomplete_page(status, body):
             raise NotYet(why)
         return body
 
-    what = f"a whole front page at {probe.host}"
-    copies = [poll(what, fetch_page, timeout_s=2 * PAGE_TIMEOUT_S) for _ in range(PAGE_COPIES)]
-    return probe.model_copy(update={"passages": find_passages(copies)})
+    what = f"a whole {'front page' if path == FRONT_PAGE else f'page {path}'} at {probe.host}"
+    return find_passages([poll(what, fetch_page, timeout_s=2 * PAGE_TIMEOUT_S) for _ in range(PAGE_COPIES)])
 
 
 def _long_timeout_probes(environment: Environment) -> list[PageProbe | PublicPageProbe]:

@@ -198,7 +198,7 @@ class Worker:
         self.page = path_of(self.url)
         self._clients = ClientPool(plan, f"{self.url.scheme}://{self.url.netloc}")
         journeys = EditorJourneys(plan.editor, plan.mark) if plan.editor else None
-        functions = list_visit_functions(journeys)
+        functions = list_visit_functions(journeys, plan.pages)
         self._functions = [functions[visit] for visit in plan.weights]
         self._weights = list(itertools.accumulate(plan.weights.values()))
 

@@ -3,8 +3,9 @@
 import json
 import random
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Protocol
 from urllib.parse import SplitResult, urlencode, urlsplit
 
@@ -94,12 +95,12 @@ def find_post_links(page: str) -> list[str]:
     return list(dict.fromkeys([*POST_TITLE.findall(page), *POST_ID.findall(page)]))
 
 
-def read(browser: Browser) -> None:
-    """Open the front page with its assets, then a post."""
+def read(browser: Browser, pages: Sequence[str] = ()) -> None:
+    """Open the front page with its assets, then one of `pages`, or else a post that it links to."""
     page = browser.send("front page", "GET", "/")
     for path in find_assets(page, browser.host):
         browser.send("asset", "GET", path)
-    if posts := find_post_links(page):
+    if posts := pages or find_post_links(page):
         browser.think()
         browser.send("post", "GET", browser.rng.choice(posts))
 
@@ -115,9 +116,9 @@ def search(browser: Browser) -> None:
     browser.send("search", "GET", f"/?{urlencode({'s': words})}")
 
 
-def comment(browser: Browser) -> None:
-    """Open the newest post, and comment on it as a new author if it accepts comments."""
-    posts = find_post_links(browser.send("front page", "GET", "/"))
+def comment(browser: Browser, pages: Sequence[str] = ()) -> None:
+    """Open the newest post of the front page, or else one of `pages`; comment as a new author if it accepts that."""
+    posts = find_post_links(browser.send("front page", "GET", "/")) or browser.rng.sample(pages, min(1, len(pages)))
     if not posts or not (comment_form := COMMENT_FORM.search(browser.send("post", "GET", posts[0]))):
         return
     browser.think()
@@ -211,12 +212,12 @@ class EditorJourneys:
 VisitFunction = Callable[[Browser], None]
 
 
-def list_visit_functions(journeys: EditorJourneys | None) -> dict[Visit, VisitFunction]:
+def list_visit_functions(journeys: EditorJourneys | None, pages: Sequence[str] = ()) -> dict[Visit, VisitFunction]:
     """The function for each kind of visit; those of editors need an account."""
     functions: dict[Visit, VisitFunction] = {
-        Visit.READ: read,
+        Visit.READ: partial(read, pages=pages),
         Visit.SEARCH: search,
-        Visit.COMMENT: comment,
+        Visit.COMMENT: partial(comment, pages=pages),
         Visit.PAGE: page,
     }
     if journeys is not None:

@@ -115,6 +115,7 @@ def captured_plans(session: Any, monkeypatch: pytest.MonkeyPatch) -> list[Plan]:
         raise LoadNotStarted("this test sends nothing")
 
     monkeypatch.setattr(campaign, "check_site", lambda *_: None)
+    monkeypatch.setattr(campaign, "list_pages", lambda *_: ("/about/",))
     monkeypatch.setattr(campaign, "run", capture_plan)
     return plans
 
@@ -153,6 +154,12 @@ def test_writing_or_overloading_needs_permission_and_the_environments_name(
 def test_reading_needs_neither_permission_nor_password(captured_plans: list[Plan]) -> None:
     run_command("run", "--visits", "read,search")
     assert [plan.editor for plan in captured_plans] == [None]
+
+
+def test_visitors_get_the_own_pages_of_the_target_and_of_no_other_site(captured_plans: list[Plan]) -> None:
+    run_command("run", "--visits", "read")
+    run_command("run", "--visits", "read", *OTHER_SITE.split())
+    assert [plan.pages for plan in captured_plans] == [("/about/",), ()]
 
 
 def test_administrators_password_is_sent_only_to_the_target(captured_plans: list[Plan]) -> None:
@@ -473,10 +480,11 @@ def test_search_waits_until_the_site_responds_after_an_overload(
     def check_site(*_: Any) -> None:
         nonlocal checks
         checks += 1
-        if checks == 2:
+        if checks == 3:  # before the search, before its first trial, and after that
             raise LoadNotStarted("the site does not respond")
 
     monkeypatch.setattr(campaign, "check_site", check_site)
+    monkeypatch.setattr(campaign, "list_pages", lambda *_: ())
     monkeypatch.setattr(campaign, "run", FakeGenerator(lambda _: (count_one_minute(slow_s=3), End())))
     monkeypatch.setattr(report, "write", lambda folder: summarize_record(read(folder)))
     result = run_command("capacity", "--start", "0.5", "--chaos", "lab", "--out", str(tmp_path / "run"))

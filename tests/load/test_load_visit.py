@@ -198,6 +198,11 @@ def test_reader_loads_the_assets_of_the_page_and_opens_a_post(blog: Blog) -> Non
     assert find_post_links(PAGE) == ["/?p=12", "/?p=13"]
 
 
+def test_reader_opens_the_sites_own_pages(blog: Blog) -> None:
+    visit.list_visit_functions(None, ["/product/plums/"])[Visit.READ](RecordingBrowser(blog))
+    assert blog.state.request_counts["GET /product/plums/"] == 1
+
+
 def test_posts_are_found_with_any_permalinks() -> None:
     """Titles as in Twenty Twenty-Five and in older themes; the site's title leads to no post."""
     page = """<p class="wp-block-site-title"><a href="http://x/en/" rel="home">Blog</a></p>
