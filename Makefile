@@ -5,7 +5,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation and not plugins
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation and not plugins and not shop
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -24,7 +24,7 @@ PACKAGES := ca-certificates chromium debootstrap dnsmasq-base dpkg-dev e2fsprogs
 	rpcsvc-proto zlib1g-dev zstd \
 	mariadb-server php-cli php-mbstring php-mysql php-xml
 
-.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner plugins sabotage quiet unit check bench setup lock clean
+.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner plugins shop sabotage quiet unit check bench setup lock clean
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -78,6 +78,11 @@ plugins: export HAPROOF_PLUGINS := $(PLUGINS)
 plugins: setup ## WordPress with a test plugin, and with the plugins in PLUGINS=FOLDER, on NDB on loopback; 2 to 5 minutes
 	$(RUN)/python -m lab.mirror build
 	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins
+
+shop: export HAPROOF_PLUGINS := $(PLUGINS)
+shop: setup ## the plugins in PLUGINS=FOLDER on the lab's ha; orders through two power cuts and a restore; deletes the lab's machines; 45 minutes
+	$(if $(PLUGINS),,$(error name a folder as docs/plugins.md describes it: make shop PLUGINS=FOLDER))
+	$(RUN)/pytest tests/target/test_shop.py; code=$$?; $(RUN)/python -m lab down --delete; exit $$code
 
 sabotage: setup ## mutation tests: misconfigure the lab on purpose, a scenario must fail each time; up to 90 minutes
 	$(CONTINUED) tests/sabotage -m sabotage --chaos lab --seed $(SEED)

@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 
 from chaos.faults.healer import start_healer
@@ -48,9 +48,13 @@ def keep_condition(session: Session, env: str, condition: str, seed: int) -> Ite
     Raises LoadNotStarted if the target is not healthy at first, and the errors of injecting and healing.
     """
     outage = CONDITIONS[condition]
-    if outage is None:
+    with keep_outage(session, env, outage, seed) if outage else nullcontext():
         yield
-        return
+
+
+@contextmanager
+def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) -> Iterator[None]:
+    """Like `keep_condition`, for the power cut of any machine."""
     target = TargetState(session)
     try:
         target.check_healthy()

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import Browser, sync_playwright
 
 from certificate.output import page
-from certificate.record import FILE, Record
+from certificate.record import FILE
 from load.capacity import report as capacity_report
 from load.results import report
 from load.results.record import EventMark, Sample

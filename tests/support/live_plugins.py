@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import requests
+
 from common.poll import poll
 from lab.mirror.recipes.wordpress import WordPress
 from tests.support.live_ndb import LiveNdb, build_recipe, find_free_port
@@ -22,8 +24,21 @@ SCRIPTS = ROOT / "tests/plugins/php"
 PASSWORD = "a password for tests"
 
 
+class SiteWithPlugins:
+    """A site for tests of plugins. Subclasses have `url`, `log`, `mail`, `run`, `query`, `open_browser`, `log_in`."""
+
+    def list_engines(self) -> dict[str, str]:
+        return dict(
+            self.query("SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = SCHEMA()")
+        )
+
+    def list_notices(self) -> list[str]:
+        rows = self.query("SELECT option_value FROM wp_options WHERE option_name LIKE 'haproof_ndb_notice_%'")
+        return [row[0] for row in rows if row[0]]
+
+
 @dataclass
-class PluginSite:
+class PluginSite(SiteWithPlugins):
     cluster: LiveNdb
     folder: Path
     database: str
@@ -51,9 +66,18 @@ class PluginSite:
     def log(self) -> str:
         return (self.folder / "php.log").read_text()
 
+    @property
+    def mail(self) -> str:
+        return (self.folder / "mail").read_text()
+
+    def open_browser(self) -> requests.Session:
+        return requests.Session()
+
     def start_php(self, *arguments: str | Path, **options: Any) -> subprocess.Popen:
         settings = {"error_log": self.folder / "php.log", "sendmail_path": f"'cat >> {self.folder}/mail'"}
         settings |= {"display_errors": "0", "memory_limit": "512M"}
+        # Wordfence downloads rules with a client of its own when it is activated.
+        settings |= {"allow_url_fopen": "0", "disable_functions": "curl_init,curl_exec,curl_multi_exec,fsockopen"}
         variables = {"ROOT": self.root, "URL": self.url, "DATABASE": self.database, "SOCKET": self.cluster.socket}
         variables |= {"HAPROOF_PHP": ROOT / "provisioning/php", "PHP_CLI_SERVER_WORKERS": "4"}
         command = ["php", *(f"-d{name}={value}" for name, value in settings.items()), *arguments]
@@ -78,15 +102,6 @@ class PluginSite:
 
     def describe(self, table: str) -> str:
         return "\n".join(row[-1] for row in self.query(f"SHOW CREATE TABLE {table}"))
-
-    def list_engines(self) -> dict[str, str]:
-        return dict(
-            self.query("SELECT TABLE_NAME, ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = SCHEMA()")
-        )
-
-    def list_notices(self) -> list[str]:
-        rows = self.query("SELECT option_value FROM wp_options WHERE option_name LIKE 'haproof_ndb_notice_%'")
-        return [row[0] for row in rows if row[0]]
 
     @contextmanager
     def serving(self) -> Iterator[None]:

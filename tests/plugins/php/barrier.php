@@ -1,11 +1,18 @@
 <?php
-/** A must-use plugin: holds each order before WooCommerce reserves its stock, until all customers are that far. */
+/** A must-use plugin: holds the orders of a round before WooCommerce reserves their stock, and releases them at once. */
 
-add_action('woocommerce_checkout_order_created', function (): void {
-    $arrivals = ABSPATH . 'arrivals';
-    file_put_contents($arrivals, '.', FILE_APPEND);
-    $deadline_s = time() + 60;
-    while (strlen(file_get_contents($arrivals)) < $_POST['customers'] && time() < $deadline_s) {
-        usleep(500);
+add_action('woocommerce_checkout_order_created', function ($order): void {
+    global $wpdb;
+    if (!isset($_POST['round'])) {
+        return;
     }
+    // In the database, which all replicas share. Their clocks are those of one computer.
+    $prefix = 'barrier_' . (int) $_POST['round'] . '_';
+    add_option($prefix . $order->get_id(), microtime(true), '', 'no');
+    $arrivals = "SELECT option_value FROM $wpdb->options WHERE option_name LIKE '$prefix%'";
+    $deadline_s = time() + 60;
+    while (count($times_s = $wpdb->get_col($arrivals)) < $_POST['customers'] && time() < $deadline_s) {
+        usleep(100000);
+    }
+    @time_sleep_until(max($times_s) + 1);
 }, 0);

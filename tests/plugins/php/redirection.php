@@ -3,6 +3,7 @@
 
 [$source, $target] = $arguments;
 require_once WP_PLUGIN_DIR . '/redirection/database/database.php';
+require_once WP_PLUGIN_DIR . '/redirection/models/group.php';
 $error = Red_Database::get_latest_database()->install();
 $item = is_wp_error($error) ? $error : Red_Item::create([
     'url' => $source, 'action_data' => ['url' => $target], 'action_code' => 301, 'action_type' => 'url',

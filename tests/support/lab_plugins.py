@@ -1,0 +1,89 @@
+"""Real plugins on a target of the lab. Visitors come through the public host, the administrator through the VIP."""
+
+import json
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import requests
+
+from environments.roles import Role
+from lab.edge.imap import ImapServer
+from lab.paths import Paths
+from provisioning.actions.site import NAMESPACE, site_pods
+from provisioning.clients.pods import execute
+from provisioning.clients.public import PublicHost
+from provisioning.clients.wordpress import WordPressClient
+from provisioning.session import Session
+from steps.site.wordpress import AS_SITE, FILES
+from tests.support.live_plugins import SCRIPTS, SiteWithPlugins
+
+SCRIPTS_ON_SITE = ".haproof-tests"  # Apache serves no hidden folder
+TIMEOUT_S = 600  # an activation creates up to 34 tables
+
+
+@dataclass
+class LabSite(SiteWithPlugins):
+    session: Session
+    scripts_log: str = ""
+
+    @property
+    def url(self) -> str:
+        return f"https://{self.session.environment.public_side.public_host}"
+
+    @property
+    def vip_url(self) -> str:
+        return f"http://{self.session.environment.wordpress.vip}"
+
+    @property
+    def log(self) -> str:
+        cluster = self.session.cluster
+        logs = (cluster.core.read_namespaced_pod_log(pod.metadata.name, NAMESPACE) for pod in site_pods(cluster))
+        return self.scripts_log + "".join(logs)
+
+    @property
+    def mail(self) -> str:
+        maildir = ImapServer(Paths.default().run / "mail").maildir
+        return "".join(file.read_text() for folder in ("new", "cur") for file in (maildir / folder).iterdir())
+
+    def open_browser(self) -> requests.Session:
+        return PublicHost.of(self.session.environment.public_side).session()
+
+    def log_in(self, browser: requests.Session) -> WordPressClient:
+        site, client = self.session.environment.wordpress, WordPressClient(self.vip_url, session=browser)
+        client.log_in(site.admin_user, site.admin_password.reveal())
+        return client
+
+    def query(self, sql: str) -> list[list[str]]:
+        database = self.session.database
+        return [list(row) for row in database.query(f"USE `{database.site.database}`; {sql}")]
+
+    def run(self, script: str, *arguments: Any) -> Any:
+        """Run a file of SCRIPTS in a replica, as the administrator; returns its value."""
+        cluster = self.session.cluster
+        command = ["env", f"URL={self.vip_url}", f"ROOT={FILES}", "php", f"{FILES}/{SCRIPTS_ON_SITE}/run.php"]
+        argv = [*AS_SITE, *command, script, json.dumps(arguments)]
+        result = execute(cluster.core, NAMESPACE, site_pods(cluster)[0].metadata.name, argv, TIMEOUT_S)
+        self.scripts_log += result.stderr
+        assert result.exit_code == 0, f"{result.stdout[-2000:]}\n{result.stderr[-2000:]}"
+        return json.loads(result.stdout.splitlines()[-1])
+
+    def copy(self, source: Path, names: list[str], folder: str) -> None:
+        """Copy files and folders of `source` to a folder of the site, as an owner does on the file server."""
+        environment = self.session.environment
+        target = shlex.quote(f"{environment.nfs.export}/{folder}")
+        script = f"mkdir -p {target} && tar -C {target} -xf - && chown -R www-data: {target}"
+        archive = ("tar", "-C", str(source), "--exclude=.git", "-cf", "-", "--", *names)
+        self.session.shell.pipe(archive, environment.with_role(Role.NFS)[0], script, timeout_s=TIMEOUT_S)
+
+    def install(self, plugins: list[Path]) -> None:
+        """Copy the plugins, and activate each with the request that the administration sends."""
+        self.copy(SCRIPTS, ["."], SCRIPTS_ON_SITE)
+        self.copy(SCRIPTS, ["barrier.php", "no-firewall.php"], "wp-content/mu-plugins")
+        self.copy(plugins[0].parent, [plugin.name for plugin in plugins], "wp-content/plugins")
+        administrator = self.log_in(requests.Session())
+        listed = administrator._rest("GET", "plugins", timeout_s=TIMEOUT_S)
+        names = {item["plugin"].partition("/")[0]: item["plugin"] for item in listed}
+        for plugin in plugins:
+            administrator._rest("POST", f"plugins/{names[plugin.name]}", json={"status": "active"}, timeout_s=TIMEOUT_S)
