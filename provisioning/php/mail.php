@@ -31,11 +31,10 @@ function configure_mailer($mailer): void
     }
 }
 
-/** Load tests comment on posts of their own, with the prefix of chaos/record/ledger.py. */
+/** Comments of load tests start with COMMENT_MARK of load/workers/visit.py. */
 function notify_unless_test($notify, $comment)
 {
-    $post = get_comment($comment)->comment_post_ID ?? 0;
-    return $post && str_starts_with(get_post_field('post_title', $post, 'raw'), 'haproof-drill-') ? false : $notify;
+    return str_starts_with(get_comment($comment)->comment_content ?? '', 'haproof-load-') ? false : $notify;
 }
 
 function warn_without_mail(): void

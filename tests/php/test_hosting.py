@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from chaos.record.ledger import PREFIX
+from load.workers.visit import COMMENT_MARK
 from provisioning.actions import updates
 from provisioning.actions.site import create_manifests
 from provisioning.php import extra_configuration
@@ -150,11 +150,11 @@ def test_no_mail_goes_to_a_server_with_an_unknown_certificate(site, shell, read_
     assert read_new_mail() == []
 
 
-@pytest.mark.parametrize(("title", "count"), [("News", 1), (f"{PREFIX}load-0123abcd", 0)])
-def test_only_comments_of_load_tests_send_no_mail(site, admin, read_new_mail, title, count):
-    post = admin.publish(title, "text")
+@pytest.mark.parametrize(("text", "count"), [("Hello", 1), (f"{COMMENT_MARK}0123abcd", 0)])
+def test_only_comments_of_load_tests_send_no_mail(site, admin, read_new_mail, text, count):
+    post = admin.publish("News", "text")
     query("DELETE FROM wp_comments")  # WordPress refuses a second comment within 15 s
-    form = {"comment_post_ID": post.id, "author": "A", "email": "a@example.org", "comment": "Hello"}
+    form = {"comment_post_ID": post.id, "author": "A", "email": "a@example.org", "comment": text}
     assert site.visit().request("POST", "/wp-comments-post.php", data=form).is_redirect
     assert len(read_new_mail()) == count
 
