@@ -54,7 +54,7 @@ def keep_condition(session: Session, env: str, condition: str, seed: int) -> Ite
 
 @contextmanager
 def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) -> Iterator[None]:
-    """Like `keep_condition`, for the power cut of any machine."""
+    """Like `keep_condition`, for the power cut of any machine; raises LoadNotStarted and its other errors."""
     target = TargetState(session)
     try:
         target.check_healthy()
