@@ -18,6 +18,7 @@ from certificate.verdict import (
     evaluate,
     summarize_promises,
 )
+from common.formats import Versioned
 from common.verdict import Finding, Gap, Verdict
 
 FILE = "certificate.json"
@@ -152,14 +153,15 @@ class MachineRecord(CertificateModel):
 
 
 class Software(CertificateModel):
-    """The version of haproof: its commit, and whether files differed from it."""
+    """The version of haproof: its commit if that is known, whether files differed from it, and its release."""
 
     commit: str
     changed: bool
     python: str
+    release: str = ""
 
 
-class Record(CertificateModel):
+class Record(CertificateModel, Versioned):
     """A run. `versions` are those of the target's components; `sha256` is the digest of the environment file.
 
     `figures` are measurements, such as response times, by name. `compared_with` is the number of earlier runs with the

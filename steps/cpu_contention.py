@@ -32,7 +32,7 @@ def measure_median_ms(target: Session) -> float:
         host=str(target.database.address),
         port=PORT,
         user=site.database_user,
-        password=site.database_password.reveal(),
+        password=site.database_password.reveal().encode(),  # PyMySQL would encode a text as Latin-1
         database=site.database,
     ) as connection:
         for _ in range(QUERIES):

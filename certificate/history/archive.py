@@ -11,6 +11,7 @@ from certificate.history.figures import RECOVERY_POINT
 from certificate.history.trend import compare_figures
 from certificate.record import EarlierResult, PromiseRecord, Record, ScenarioRecord, SlowerFigure
 from certificate.verdict import DRILL
+from common.formats import FORMAT, explain_newer
 from common.verdict import Verdict
 from provisioning.target.state import base
 
@@ -46,7 +47,12 @@ class Archive:
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
+        (version,) = connection.execute("PRAGMA user_version").fetchone()
+        if why := explain_newer(version):
+            raise OSError(f"the history of runs cannot be read: {why}")
         connection.executescript(SCHEMA)
+        if version != FORMAT:
+            connection.execute(f"PRAGMA user_version = {FORMAT}")
 
     @classmethod
     @contextmanager

@@ -18,6 +18,7 @@ from chaos.evaluation.outages import Outage
 from chaos.evaluation.timeline import MACHINES_MAX, render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds
 from chaos.record.history import History
+from common.formats import FORMAT
 from common.verdict import Verdict
 
 VERDICT, PICTURE, PAGE = "verdict.json", "timeline.svg", "report.html"
@@ -43,6 +44,7 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
     header, until_s = history.header, history.ended_s
     visitors = measure_impact(history, result)
     return {
+        "format": FORMAT,
         "drill": header.drill,
         "environment": header.environment,
         "seed": header.seed,

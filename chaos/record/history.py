@@ -15,6 +15,8 @@ from typing import Annotated, Literal, TextIO, TypeVar
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
+from common.formats import Versioned
+
 NO_RESPONSE = "no answer: "  # prefix of a state that could not be read; the reason follows
 CPU_TIME = "CPU time"  # subject of the state of this computer, if it is a virtual machine
 CPU_TIME_TAKEN = "taken by other virtual machines"
@@ -37,7 +39,7 @@ class Event(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class DrillHeader(Event):
+class DrillHeader(Event, Versioned):
     """The first line; the same seed repeats the drill."""
 
     kind: Literal["header"] = "header"

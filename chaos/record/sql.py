@@ -20,7 +20,7 @@ class SiteDatabase(BaseModel):
             host=self.host,
             port=self.port,
             user=self.user,
-            password=self.password,
+            password=self.password.encode(),  # PyMySQL would encode a text as Latin-1
             database=self.schema_name,
             connect_timeout=max(1, round(timeout_s)),
             read_timeout=timeout_s,

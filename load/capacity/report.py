@@ -11,6 +11,7 @@ from typing import Any
 
 from markupsafe import Markup
 
+from common.formats import FORMAT
 from load.capacity import usl
 from load.capacity.result import CapacityResult, CapacitySearch
 from load.capacity.sizing import SaturationPoint, estimate_sizes, find_saturation_point, fit_law
@@ -80,6 +81,7 @@ def convert_to_json(result: CapacityResult) -> dict[str, Any]:
         for row, search in zip(summarize_conditions(result), result.searched, strict=True)
     ]
     return {
+        "format": FORMAT,
         "environment": header.environment,
         "url": header.url,
         "command": header.command,

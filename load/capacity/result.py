@@ -5,6 +5,7 @@ from typing import Self
 
 from pydantic import BaseModel, ValidationError
 
+from common.formats import Versioned
 from load.capacity.search import Capacity, Trial
 from load.results.machine_load import MachineLoad
 from load.results.record import RecordError, RecordHeader
@@ -51,7 +52,7 @@ class CapacitySearch(BaseModel, frozen=True, extra="forbid"):
         return Capacity(tuple(Trial(trial.rate, trial.misses) for trial in self.trials))
 
 
-class CapacityResult(BaseModel, frozen=True, extra="forbid"):
+class CapacityResult(Versioned, frozen=True, extra="forbid"):
     """All searches of a run; `incomplete` is why it stopped early, or empty."""
 
     header: RecordHeader

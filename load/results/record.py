@@ -14,6 +14,8 @@ from typing import Annotated, Any, Literal
 from hdrh.histogram import HdrHistogram
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
+from common.formats import Versioned
+
 FILE = "record.jsonl"
 LOWEST_US, HIGHEST_US, DIGITS = 1, 3_600_000_000, 3
 LATE_S = 0.05  # a visitor that is sent later than this was delayed by the generator
@@ -46,7 +48,7 @@ class Line(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class RecordHeader(Line):
+class RecordHeader(Line, Versioned):
     """The options of the run; `began` is second 0, `segments` are (seconds, first rate, last rate)."""
 
     kind: Literal["header"] = "header"

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from hdrh.histogram import HdrHistogram
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
+from common.formats import FORMAT
 from environments.model import Objective
 from load.results.charts import Point, Timeline, draw_cpu_use, draw_latency_distribution, draw_latency_over_time
 from load.results.objective import PERCENTILES, LoadSummary, compute_percentiles_ms, summarize_record
@@ -73,6 +74,7 @@ def convert_to_json(lines: Sequence[AnyLine], summary: LoadSummary) -> dict[str,
     """The report as JSON."""
     header = _header(lines)
     return {
+        "format": FORMAT,
         "environment": header.environment,
         "url": header.url,
         "command": header.command,

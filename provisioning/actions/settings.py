@@ -13,6 +13,7 @@ from environments.model import Environment
 from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import Database, quote_sql
 from provisioning.clients.wordpress import WordPressClient, WordPressError
+from provisioning.target.record import encode_text
 
 ALPHABET = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 ROUNDS_LOG2 = 13
@@ -64,7 +65,7 @@ class SiteSettings:
         """Each difference, with the SQL that removes it."""
         site, schema = self.environment.wordpress, f"`{self.environment.wordpress.database}`"
         user, login = quote_sql(site.admin_user), site.admin_user
-        if self._edited("title", site.title):
+        if self._edited("title", encode_text(site.title)):
             title = quote_sql(html.escape(site.title))
             statement = f"UPDATE {schema}.wp_options SET option_value = {title} WHERE option_name = 'blogname';\n"
             yield f"set the title “{site.title}”", statement

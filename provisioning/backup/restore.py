@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+from common.formats import explain_newer
 from environments.model import Backup, Environment, Period
 from provisioning.action import ActionFailed
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time, list_messages
@@ -37,6 +38,7 @@ COMPLETED = re.compile(r"^-- Dump completed on (\d{4}-\d\d-\d\d +\d+:\d\d:\d\d)$
 # restic prints this, and succeeds, if it cannot read the list of backups or one of its entries.
 UNLISTED = re.compile(r"(could not|failed to) load snapshot|^Ignoring ", re.MULTILINE)
 FILE_ERROR = re.compile(r"^ignoring error for .*?: (?:.*permission denied$)?", re.MULTILINE)
+FORMAT_TAG = "haproof-format-"  # and the number; a backup without this tag has format 2
 LIST_TIMEOUT_S = 280
 NEWEST = 10  # pages, and as many uploads, that `create_open_script` opens
 
@@ -53,6 +55,7 @@ class Snapshot:
     time: datetime
     identity: str
     export: str
+    format: str = ""
 
     def __str__(self) -> str:
         return f"the backup of {self.time:%Y-%m-%d %H:%M} UTC"
@@ -70,6 +73,7 @@ def list_backups(run: Run, backup: Backup, restic: str = RESTIC) -> list[Snapsho
             datetime.fromisoformat(row["time"]).astimezone(UTC),
             str(row["hostname"]),
             next(path for path in row["paths"] if not path.endswith(DUMP)),
+            next((tag.removeprefix(FORMAT_TAG) for tag in row.get("tags", ()) if tag.startswith(FORMAT_TAG)), ""),
         )
         for row in json.loads(result.stdout) or []
     ]
@@ -98,6 +102,8 @@ def restore_files(run: Run, snapshot: Snapshot, folder: str = FOLDER) -> None:
     Raises BackupDamaged if one cannot be read, if the copy of the database is cut off, or if it was made more than
     APART_MAX before or after the backup of the files.
     """
+    if why := explain_newer(snapshot.format):
+        raise BackupDamaged(f"{snapshot} cannot be restored: {why}")
     restore = f"rm -rf {folder} && {RESTIC} restore {snapshot.id} --target {folder}"
     result = run(restore)
     if result.exit_code and find_cause(result.stderr) is Cause.LOCKED:

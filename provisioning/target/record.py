@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from pydantic import HttpUrl
 
+from common.formats import FORMAT
 from environments.model import Environment, Machine
 from provisioning.actions.machines import in_parallel
 from provisioning.target.survey import DATA_ROLES, RECORD, Survey
@@ -18,6 +19,7 @@ def create_record(environment: Environment) -> Mapping[str, tuple[str, ...]]:
     sources = [kubernetes.packages, environment.ndb.packages]
     sources += [*([helm.packages] if helm else []), *([edge.packages] if edge else [])]
     return {
+        "format": (str(FORMAT),),
         "site": (site.database,),
         "account": (f"{site.database_user}@{site.database_clients}",),
         "host": (edge.public_host,) if edge else (),
@@ -27,7 +29,7 @@ def create_record(environment: Environment) -> Mapping[str, tuple[str, ...]]:
         "pool": (environment.metallb.pool,),
         "engine": (environment.ndb.default_storage_engine,),
         "image": (site.image,),
-        "title": (site.title,),
+        "title": (encode_text(site.title),),
         "administrator": (site.admin_user,),
         "email": (site.admin_email,),
         "advertisement": (environment.metallb.advertisement,),
@@ -41,6 +43,11 @@ def create_record(environment: Environment) -> Mapping[str, tuple[str, ...]]:
         "controller manager": tuple(f"{name}={value}" for name, value in sorted(kubernetes.controller_manager.items())),
         "machine": tuple(machine.name for machine in environment.machines),
     }
+
+
+def encode_text(text: str) -> str:
+    """Any text as a value of the record, which has one value per line and ignores spaces around it."""
+    return text if text.strip().splitlines() == [text] else json.dumps(text)
 
 
 def strip_secrets(url: HttpUrl) -> str:

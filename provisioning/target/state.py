@@ -9,11 +9,14 @@ import os
 import shutil
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from fcntl import LOCK_EX, LOCK_NB, flock
 from pathlib import Path
+
+from common.formats import FORMAT, explain_newer
+from provisioning.action import ActionFailed
 
 
 def base() -> Path:
@@ -53,12 +56,20 @@ class State:
     def of(cls, identity: str, *, former: str | None = None) -> "State":
         """The state of the target with this id; creates its folder, which only its owner can read.
 
-        `former`: the folder's name in an earlier version; its files are copied to the new folder.
+        `former`: the folder's name in an earlier version; its files are copied to the new folder. Raises ActionFailed
+        if a later version has used the folder.
         """
         folder = base() / identity
         if former and not folder.exists() and (base() / former).is_dir():
             shutil.copytree(base() / former, folder)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        marker = folder / "format"
+        version = marker.read_text().strip() if marker.exists() else ""
+        if why := explain_newer(version):
+            raise ActionFailed(f"{folder} cannot be read: {why}")
+        if version != str(FORMAT):
+            with suppress(OSError):  # faults must heal on a full disk too
+                marker.write_text(f"{FORMAT}\n")
         return cls(folder)
 
     @staticmethod

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
+from common.formats import explain_newer
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
 from provisioning.action import ActionFailed
@@ -101,12 +102,14 @@ class Contents:
 
 
 def parse(text: str) -> Contents:
-    """Parse the output of `READ`."""
+    """Parse the output of `READ`; raises ActionFailed if a later version has built the machine."""
     rows = defaultdict(list)
     for line in text.splitlines():
         key, tab, value = line.partition("\t")
         if tab:
             rows[key].append(value.strip())
+    if why := explain_newer(next(iter(rows.get("format", ())), None)):
+        raise ActionFailed(f"{RECORD} cannot be read, and nothing was changed: {why}")
     return Contents({key: tuple(values) for key, values in rows.items()})
 
 
