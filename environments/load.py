@@ -1,11 +1,14 @@
 """Reads environment files; reports all errors of a file at once."""
 
-import tomllib
+import re
+from collections import Counter
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
+from common.formats import explain_newer
 from environments import validation
 from environments.model import (
     Edge,
@@ -19,9 +22,13 @@ from environments.model import (
     Network,
     WordPress,
 )
+from environments.text import FileUnreadable, read_toml
 from environments.validation import InvalidSetting
 
 FOLDER = Path(__file__).parent
+FILES_MAX = 50  # that one environment consists of
+# Types of pydantic's errors whose value is a number or a choice, and so no secret.
+QUOTED_ERRORS = ("enum", "literal_error", "greater_than", "greater_than_equal", "less_than", "less_than_equal")
 Model = TypeVar("Model", bound=BaseModel)
 
 
@@ -52,28 +59,69 @@ def load_environment(path: Path) -> Environment:
     This also checks secrets, keys and certificates, unless a provider, such as the lab, starts the hypervisor: that
     creates them, so call `require_files` afterwards. Raises EnvironmentInvalid with all errors.
     """
+    return parse_environment(read_settings(path), path)
+
+
+def read_settings(path: Path) -> dict[str, Any]:
+    """The settings of `path` and of the files that it extends, unchecked; raises EnvironmentInvalid."""
     settings: dict[str, Any] = {}
     for file in list_files(path):
-        settings = merge_settings(settings, _read_settings(file))
-    return parse_environment(settings, path)
+        settings = apply_changes(settings, _read_settings(file), file)
+    return settings
 
 
 def list_files(path: Path, above: tuple[Path, ...] = ()) -> list[Path]:
     """`path` and all files that it extends, in the order in which their settings apply; raises EnvironmentInvalid."""
-    if path in above:
-        raise EnvironmentInvalid(path, [InvalidSetting("extends", "the file extends itself")])
     names = _read_settings(path).get("extends", [])
+    if any(path.samefile(other) for other in above):
+        raise EnvironmentInvalid(path, [InvalidSetting("extends", "the file extends itself")])
     if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
         return [path]  # reported with the other errors of the file
-    files = [path.parent / name if name.endswith(".toml") else FOLDER / f"{name}.toml" for name in names]
-    return [one for file in files for one in list_files(file, (*above, path))] + [path]
+    files: list[Path] = []
+    for name in names:
+        if len(above) + len(files) + 1 >= FILES_MAX:
+            raise EnvironmentInvalid(path, [InvalidSetting("extends", f"expected at most {FILES_MAX} files in all")])
+        files += list_files(path.parent / name if name.endswith(".toml") else FOLDER / f"{name}.toml", (*above, path))
+    return [*files, path]
 
 
 def _read_settings(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text())
-    except (OSError, ValueError, RecursionError) as error:
-        raise EnvironmentInvalid(path, [InvalidSetting("file", f"cannot be read as TOML: {error}")]) from error
+        settings = read_toml(path)
+    except FileUnreadable as error:
+        raise EnvironmentInvalid(path, [InvalidSetting("file", str(error))]) from error
+    if why := explain_newer(settings.get("format")):
+        raise EnvironmentInvalid(path, [InvalidSetting("format", why)])
+    return settings
+
+
+def apply_changes(settings: dict[str, Any], changes: dict[str, Any], path: Path) -> dict[str, Any]:
+    """The settings of extended files with `changes`, which are those of `path`; raises EnvironmentInvalid."""
+    inherited, left_out = _list_machine_names(settings), changes.get("without", [])
+    left_out = [str(name) for name in left_out] if isinstance(left_out, list) else []
+    # Merging would make one machine of two, before the checks see them.
+    twice = [name for name, count in Counter(_list_machine_names(changes)).items() if count > 1 and inherited]
+    errors = [InvalidSetting("machines", f"{name} is in this file twice; expected two names") for name in twice]
+    errors += [
+        InvalidSetting(f"without[{index}]", "expected the name of a table or a machine of the files in `extends`")
+        for index, name in enumerate(left_out)
+        if name not in (*settings, *inherited)
+    ]
+    if errors:
+        raise EnvironmentInvalid(path, errors)
+    kept = {key: value for key, value in settings.items() if key not in left_out}
+    if inherited and "machines" in kept:
+        kept["machines"] = [row for row in kept["machines"] if _get_name(row) not in left_out]
+    return merge_settings(kept, changes)
+
+
+def _list_machine_names(settings: dict[str, Any]) -> list[str]:
+    rows = settings.get("machines")
+    return list(filter(None, map(_get_name, rows))) if isinstance(rows, list) else []
+
+
+def _get_name(row: Any) -> str:
+    return str(row.get("name", "")) if isinstance(row, dict) else ""
 
 
 def merge_settings(settings: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
@@ -103,11 +151,20 @@ def parse_environment(raw: dict[str, Any], path: Path) -> Environment:
     errors += check_consistency(raw)
     if environment and not errors:
         errors += validation.check_database_clients(environment)
+        errors += validation.check_database_network(environment)
     if environment and not environment.hypervisor.provider:
         errors += validation.check_files(environment)
     if errors or environment is None:
         raise EnvironmentInvalid(path, sorted(set(errors), key=lambda error: error.key))
     return environment
+
+
+def validate_settings(raw: dict[str, Any], path: Path) -> Environment:
+    """Like `parse_environment`, but checks only single values, and reads no secret; raises EnvironmentInvalid."""
+    try:
+        return Environment.model_validate(raw)
+    except ValidationError as error:
+        raise EnvironmentInvalid(path, _convert_errors(error)) from None
 
 
 def require_files(environment: Environment, path: Path) -> None:
@@ -131,11 +188,19 @@ def _convert_errors(error: ValidationError) -> list[InvalidSetting]:
             key = key.removesuffix(".reference")
             message = "expected a reference to a secret, env:NAME or file:PATH, never the secret itself"
         else:
-            message = item["msg"].removeprefix("Value error, ")
-            if isinstance(item["input"], str | int | float):
-                message += f" (found {item['input']!r})"
+            message = _describe_error(item)
         errors.append(InvalidSetting(key, message))
     return errors
+
+
+def _describe_error(item: Mapping[str, Any]) -> str:
+    message, value = str(item["msg"]).removeprefix("Value error, "), item["input"]
+    if item["type"] in QUOTED_ERRORS and isinstance(value, str | int | float):
+        return f"{message} (found {value!r})"
+    if item["type"] == "value_error" and isinstance(value, str):
+        # Python's parsers of addresses and URLs quote parts of the value.
+        return re.sub(r"""(['"])(.+?)\1""", lambda quoted: "…" if quoted[2] in value else quoted[0], message)
+    return message
 
 
 def check_consistency(raw: dict[str, Any]) -> list[InvalidSetting]:

@@ -3,6 +3,7 @@
 Names of sizes end in their unit. Checks of one value are here; checks across values are in `environments.validation`.
 """
 
+import logging
 import re
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -22,9 +23,11 @@ from pydantic import (
     model_validator,
 )
 
+from common.formats import FORMAT
 from environments.roles import Role
 from environments.secret import SecretRef
 
+LOG = logging.getLogger(__name__)
 Name = Annotated[str, Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
 NameOrAddress = Annotated[str, Field(pattern=r"^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?|\d{1,3}(\.\d{1,3}){3})$")]
 Sha256 = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
@@ -39,6 +42,7 @@ Port = Annotated[int, Field(ge=1, le=65535)]
 HOST_KEY = r"^[a-z][\w@.-]+ [A-Za-z0-9+/]+=*$"
 WEEKDAY = "(mon|tue|wed|thu|fri|sat|sun)"
 API_PORT = 8006  # of Proxmox VE
+MYSQL_SCHEMAS = ("information_schema", "mysql", "ndbinfo", "performance_schema", "sys")
 
 
 class AddressRange(BaseModel):
@@ -223,7 +227,8 @@ class AptSource(Section):
         """Root installs these packages: an attacker who replaces the key on its way controls the machines."""
         if self.key_url.scheme == "http" and self.key_sha256 is None:
             raise ValueError(
-                f"expected an https URL, or key_sha256 beside it: {self.key_url} can be replaced on its way"
+                'expected an https URL as key_url, or key_sha256 = "DIGEST" beside it: over http, the key can be '
+                "replaced on its way. `curl KEY_URL | sha256sum` prints the digest"
             )
         return self
 
@@ -356,9 +361,10 @@ class Nfs(Section):
     def _is_a_list(cls, value: Any) -> Any:
         """Earlier versions expected one network, and exported to all machines in it."""
         if isinstance(value, str):
-            raise ValueError(
-                "expected a list of other clients; Kubernetes nodes are clients anyway, so you can remove this line"
+            LOG.warning(
+                "nfs.clients should be a list; Kubernetes nodes are clients anyway, so you can remove this line"
             )
+            return [value]
         return value
 
 
@@ -390,6 +396,21 @@ class WordPress(Section):
     admin_user: Annotated[str, Field(pattern=r"^[A-Za-z0-9_.@-]{1,60}$", description="login name of the administrator")]
     admin_email: Annotated[Email, Field(description="the administrator's e-mail address")]
     admin_password: Annotated[SecretRef, Field(description="the administrator's password")]
+
+    @field_validator("database")
+    @classmethod
+    def _is_not_a_schema_of_mysql(cls, value: str) -> str:
+        if value.lower() in MYSQL_SCHEMAS:
+            raise ValueError("is a schema of MySQL itself; expected another name")
+        return value
+
+    @field_validator("database_user")
+    @classmethod
+    def _is_not_an_account_of_mysql(cls, value: str) -> str:
+        """A build drops the user's accounts for other hosts. An empty name is MySQL's anonymous account."""
+        if value in ("root", "") or value.startswith("mysql."):
+            raise ValueError("is an account of MySQL itself; expected another name")
+        return value
 
     @field_validator("database_clients")
     @classmethod
@@ -750,12 +771,23 @@ class Load(Section):
 class Environment(Section):
     """A target: everything that one environment file describes."""
 
+    format: Annotated[
+        int,
+        Field(ge=1, description="version of the file's format; haproof refuses a newer one than its own", examples=[3]),
+    ] = FORMAT
     extends: Annotated[
         tuple[str, ...],
         Field(
             description="files whose settings this one changes: names of environments, or paths that end in `.toml`. A "
             "later one overrides an earlier one. Tables are merged, and machines with the same name",
             examples=[["seed"]],
+        ),
+    ] = ()
+    without: Annotated[
+        tuple[str, ...],
+        Field(
+            description="tables and machines of those files that this one leaves out",
+            examples=[["edge", "srv-tunnel01"]],
         ),
     ] = ()
     name: Annotated[Name, Field(description="name of the environment; `--chaos` must repeat it")]

@@ -59,7 +59,7 @@ class SecretRef(BaseModel):
                 raise SecretMissing(f"the environment variable {name} is not set; set it to the secret")
             return value
         try:
-            value = path.read_text().strip()
+            value = path.read_text(encoding="utf-8-sig").strip()
         except OSError as error:
             raise SecretMissing(f"{path} cannot be read ({error.strerror}); write the secret there") from error
         except UnicodeDecodeError as error:

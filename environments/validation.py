@@ -245,6 +245,15 @@ def check_database_clients(environment: Environment) -> Iterator[InvalidSetting]
             yield InvalidSetting("wordpress.database_clients", f"{message}; expected a pattern that includes it")
 
 
+def check_database_network(environment: Environment) -> Iterator[InvalidSetting]:
+    """A `sql_address` in a network that a worker is not in. The environment must have no other errors."""
+    address = environment.ndb.sql_address
+    for name in (name for name, network in environment.networks.items() if address and address in network.cidr):
+        if workers := [worker.name for worker in environment.with_role(Role.WORKER) if name not in worker.addresses]:
+            message = f"{address} is in the network {name}, and {workers[0]} is not"
+            yield InvalidSetting("ndb.sql_address", f"{message}; expected an address in a network of all workers")
+
+
 def check_machine_backups(backups: MachineBackups, hypervisor: Hypervisor) -> Iterator[InvalidSetting]:
     """Backups on the storage that also has the machines' disks."""
     if backups.storage == hypervisor.storage:
