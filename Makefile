@@ -16,12 +16,8 @@ export PATH := $(PATH):$(CURDIR)/$(VENV)/bin
 # As root, in a network namespace without other interfaces: then the programs that tests start reach nothing either.
 ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
-# What the lab uses of Debian: system containers and virtual machines, the mirror's builders, the registry; below, what
-# compiles NDB; last, what tests the site's PHP files.
-PACKAGES := ca-certificates chromium debootstrap dnsmasq-base dpkg-dev e2fsprogs fdisk gcc genisoimage gpg gpg-agent gpgv iproute2 iptables \
-	docker-registry dovecot-imapd libc6-dev lxc lxcfs mmdebstrap nftables openssh-client openssl patchelf python3-venv qemu-system-x86 restic skopeo tinyproxy-bin umoci \
-	binutils bison cmake g++ liblz4-dev libncurses-dev libssl-dev libtirpc-dev libzstd-dev ninja-build pkg-config \
-	rpcsvc-proto zlib1g-dev zstd \
+# What the lab needs of Debian, and then what only tests do: a browser, virtual machines, and PHP with a database.
+PACKAGES := $(shell cat lab/packages.txt) python3-venv chromium genisoimage qemu-system-x86 \
 	mariadb-server php-cli php-mbstring php-mysql php-xml
 
 .PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner plugins shop sabotage quiet unit check bench setup lock clean
@@ -107,7 +103,7 @@ bench: setup ## how long things take here, as a table; not a test. COLD=1: every
 setup: $(VENV)/.synced ## system packages and the Python environment
 
 # Debian starts mail and database servers with their packages; only the lab and the tests need them, and start their own.
-$(VENV)/.synced: requirements.lock Makefile
+$(VENV)/.synced: requirements.lock Makefile lab/packages.txt
 	@missing=$$(for p in $(PACKAGES); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \
 	if [ -n "$$missing" ]; then echo "installing" $$missing; \
 	$(SUDO) apt-get -qq update && DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get -qq -y --no-install-recommends install $$missing >/dev/null; fi; \

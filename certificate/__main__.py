@@ -1,5 +1,6 @@
 """`python -m certificate`: verify a certificate, evaluate it again, and compare runs."""
 
+import json
 import textwrap
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,7 +15,9 @@ from certificate.history.trend import EARLIER_RUNS_MIN, compare_figures
 from certificate.output.attestation import PUBLIC_KEY, NotSigned, known_keys, pinned_keys
 from certificate.output.attestation import verify as verify_folder
 from certificate.record import CertificateUnreadable, Record
+from common.command import spell
 from common.duration import parse_duration_s
+from common.formats import FORMAT
 
 CHANGED, UNREADABLE, UNKNOWN_KEY = 1, 2, 3  # exit codes
 CLOCK_SKEW_S = 300
@@ -36,6 +39,7 @@ def verify(
             help="trust this key only, public or private; may be repeated (default: your own and pinned ones)"
         ),
     ] = None,
+    as_json: Annotated[bool, typer.Option("--json", help="print the result as JSON")] = False,
 ) -> None:
     """Check the signature and every file; works offline.
 
@@ -55,15 +59,11 @@ def verify(
     if record is None:
         typer.echo("\n".join(verification.differences), err=True)
         raise typer.Exit(CHANGED)
-    for name, value in {
-        "environment": record.environment,
-        "run": f"{record.began:%Y-%m-%d %H:%M} to {record.ended:%Y-%m-%d %H:%M} UTC",
-        "verdict": f"{record.outcome}: {record.summary}",
-        "emulated": " ".join(record.emulated) or "nothing",
-        "signed by": f"{verification.key_id} ({'' if verification.known else 'un'}known key), no file changed since",
-    }.items():
-        # The signer may have put line breaks or terminal commands there.
-        typer.echo(f"{name:<13}{''.join(letter if letter.isprintable() else '?' for letter in value)}")
+    if as_json:
+        values = record.model_dump(mode="json", include={"environment", "began", "ended", "outcome", "emulated"})
+        typer.echo(json.dumps({"format": FORMAT, **values, "key": verification.key_id, "known": verification.known}))
+    else:
+        _print_summary(record, f"{verification.key_id} ({'' if verification.known else 'un'}known key)")
     _warn_about_rules(record)
     if not verification.known:
         typer.echo(
@@ -75,6 +75,18 @@ def verify(
     if mismatches := _mismatches(record, env, age_max_s):
         typer.echo("\n".join(mismatches), err=True)
         raise typer.Exit(CHANGED)
+
+
+def _print_summary(record: Record, signer: str) -> None:
+    for name, value in {
+        "environment": record.environment,
+        "run": f"{record.began:%Y-%m-%d %H:%M} to {record.ended:%Y-%m-%d %H:%M} UTC",
+        "verdict": f"{record.outcome}: {record.summary}",
+        "emulated": " ".join(record.emulated) or "nothing",
+        "signed by": f"{signer}, no file changed since",
+    }.items():
+        # The signer may have put line breaks or terminal commands there.
+        typer.echo(f"{name:<13}{''.join(letter if letter.isprintable() else '?' for letter in value)}")
 
 
 def _warn_about_rules(record: Record) -> None:
@@ -136,7 +148,7 @@ def history(
         typer.echo(str(error), err=True)
         raise typer.Exit(UNREADABLE) from error
     if not runs:
-        typer.echo(f"no run of {env} is kept yet; start one with pytest --env {env}")
+        typer.echo(f"no run of {env} is kept yet; start one with {spell('pytest')} --env {env}")
         return
     console = Console(highlight=False)
     console.print(_verdicts(runs))

@@ -28,6 +28,7 @@ from certificate.promises import Scenario, get_tags, list_scenarios, read
 from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord, Software, with_verdicts
 from certificate.tolerances import TOLERANCES
 from certificate.verdict import Outcome, classify_error, select_deciding_finding
+from common.command import spell
 from common.verdict import Finding, Gap, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, list_files
 from environments.model import Environment
@@ -337,7 +338,8 @@ class Certificate:
         folder = self.evidence_folder(self._tested.target)
         terminal.write_line(f"The page:   {folder}/certificate.html")
         key = self._config.option.signing_key
-        terminal.write_line(f"Verify it:  python -m certificate verify {folder}{f' --key {key}' if key else ''}")
+        arguments = shlex.join([str(folder), *(["--key", str(key)] if key else [])])
+        terminal.write_line(f"Verify it:  {spell('python -m certificate verify')} {arguments}")
 
 
 def _read_drill_findings(run: ScenarioRun) -> list[Finding]:

@@ -11,6 +11,7 @@ from typing import Any
 from kubernetes.client.exceptions import ApiException
 
 from certificate.record import Software
+from common.version import read_installed_commit, read_release
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.site import NAMESPACE, SELECTOR
@@ -107,9 +108,12 @@ def read_version(read: Callable[[], str]) -> str:
 
 
 def read_software_version(root: Path) -> Software:
-    """The commit of the checkout in `root`; empty if git reports none."""
-    commit, changes = run_git(root, "rev-parse", "HEAD"), run_git(root, "status", "--porcelain")
-    return Software(commit=commit, changed=bool(changes), python=f"{platform.python_version()} on {sys.platform}")
+    """The version of the checkout or the installation in `root`; its commit is empty if it is unknown."""
+    commit, changes = read_installed_commit(), ""
+    if (root / ".git").exists():  # git would also report a repository of the user's around an installation
+        commit, changes = run_git(root, "rev-parse", "HEAD"), run_git(root, "status", "--porcelain")
+    python = f"{platform.python_version()} on {sys.platform}"
+    return Software(commit=commit, changed=bool(changes), python=python, release=read_release(root))
 
 
 def run_git(root: Path, *words: str) -> str:

@@ -1,5 +1,6 @@
 """`python -m chaos`: run drills, undo leftover faults, evaluate records, and show what is broken."""
 
+import json
 import logging
 import os
 import random
@@ -20,7 +21,7 @@ from rich.table import Table
 from certificate.history.archive import Archive
 from certificate.output.evidence import Evidence, make_private
 from certificate.output.redaction import Redactor
-from chaos.cause import Analysis, SiteState
+from chaos.cause import Analysis, Conclusion, SiteState
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.report import print_result, write_report
@@ -33,8 +34,9 @@ from chaos.record.history import History, HistoryError
 from chaos.runner import DrillRun, build_command, plan_drill
 from chaos.schedule import create_drill, create_schedule, list_data_machines, reduce_schedule
 from chaos.state import UNREACHABLE_ERRORS, TargetState
-from chaos.status import ANSWER_S, CHECKS_MIN_S, get_process_age_s, run_checks, show
+from chaos.status import ANSWER_S, CHECKS_MIN_S, format_json, get_process_age_s, parts, run_checks, show
 from common.estimate import Durations, WorkEstimate
+from common.formats import FORMAT
 from common.provider_interface import ProviderDown, ProviderError
 from common.statusline import LINE
 from common.verdict import NotTested, Verdict
@@ -55,9 +57,16 @@ app = typer.Typer(
 )
 
 
+Json = Annotated[bool, typer.Option("--json", help="print the result as JSON")]
+
+
 @app.command(name="list")
-def list_drills() -> None:
+def list_drills(as_json: Json = False) -> None:
     """List all drills."""
+    if as_json:
+        rows = [{key: getattr(drill, key) for key in ("name", "description", "hold_s")} for drill in DRILLS.values()]
+        typer.echo(json.dumps({"format": FORMAT, "drills": rows}))
+        return
     table = Table("drill", "what happens", "duration")
     for drill in DRILLS.values():
         table.add_row(drill.name, drill.description, f"{drill.hold_s:g} s")
@@ -263,7 +272,7 @@ def heal(env: Env = "lab") -> None:
 
 
 @app.command()
-def status(env: Env = "lab") -> None:
+def status(env: Env = "lab", as_json: Json = False) -> None:
     """Say within ten seconds whether the site works, what is broken and what to type. Changes nothing.
 
     Exit codes: 0 healthy, 1 the site is down, 2 unknown, 3 it works, but something is broken or was not checked.
@@ -272,14 +281,19 @@ def status(env: Env = "lab") -> None:
     try:
         session = open_session(env, start=False)
     except ProviderDown as error:
-        sys.stdout.write(f"The site is down: {error.what}.\n\n    {error.command}\n")
+        down = Conclusion(SiteState.DOWN, f"The site is down: {error.what}.", (error.command,))
+        sys.stdout.write(format_json(down, {}) if as_json else f"{down.sentence}\n\n    {error.command}\n")
         raise typer.Exit(SiteState.DOWN.value) from error
     except (EnvironmentInvalid, ProviderError, *UNREACHABLE_ERRORS) as error:
         sys.stderr.write(f"{error}\n")
+        sys.stdout.write(format_json(Conclusion(SiteState.UNKNOWN, str(error)), {}) if as_json else "")
         raise typer.Exit(SiteState.UNKNOWN.value) from error
     checked = run_checks(session, max(ANSWER_S - get_process_age_s(), CHECKS_MIN_S))
     answer = Analysis(session.environment, env, checked).answer()
-    show(session.environment, answer, checked, Console())
+    if as_json:
+        sys.stdout.write(format_json(answer, parts(session.environment, checked)))
+    else:
+        show(session.environment, answer, checked, Console())
     sys.stdout.flush()
     os._exit(answer.site.value)  # Python's own clean-up takes a busy computer seconds, and checks may still hang
 

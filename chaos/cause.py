@@ -1,5 +1,6 @@
 """Derive an answer from the states of a target's parts: does the site work, what is broken, what to type."""
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -11,6 +12,7 @@ from certificate.names import name_role
 from chaos.faults.journal import PendingHeal
 from chaos.record.history import NO_RESPONSE
 from chaos.state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, STARTING
+from common.command import spell
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.ndb import UNITS
@@ -182,7 +184,7 @@ class Analysis:
 
     @property
     def _build_commands(self) -> tuple[str, ...]:
-        command = f"python -m provisioning --env {self.env}"
+        command = spell(f"python -m provisioning --env {shlex.quote(self.env)}")
         return (f"{command} --plan", command)
 
     @property
@@ -190,7 +192,7 @@ class Analysis:
         """The commands that stop a drill that still runs, and undo its faults."""
         holder = self.checks.holder
         end = (f"kill -INT {holder.pid}",) if holder and holder.doing not in RUNS_WITHOUT_FAULTS else ()
-        return (*end, f"python -m chaos heal --env {self.env}")
+        return (*end, spell(f"python -m chaos heal --env {shlex.quote(self.env)}"))
 
     def _list_required_groups(self) -> Iterator[tuple[Machine, ...]]:
         """Groups of machines of which the site needs at least one each; first those that others depend on."""

@@ -56,6 +56,7 @@ from chaos.record.services import CONFIG_MAP, plan_probes, plan_writes
 from chaos.record.tail import Tail
 from chaos.state import UNREACHABLE_ERRORS, TargetState
 from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, Budget, Timers, full_recovery
+from common.command import spell
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
 from environments.model import Machine
@@ -98,7 +99,7 @@ Observer = Callable[[Sequence[Machine]], None]
 
 def build_command(*words: str, env: str, chaos: str, seed: int) -> str:
     """The command line that repeats a run with the same seed."""
-    return shlex.join(["python", "-m", "chaos", *words, "--env", env, "--chaos", chaos, "--seed", str(seed)])
+    return spell(shlex.join(["python", "-m", "chaos", *words, "--env", env, "--chaos", chaos, "--seed", str(seed)]))
 
 
 class TargetFailed(Exception):

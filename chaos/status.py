@@ -1,5 +1,6 @@
 """Find out within seconds which part of a target is broken, and what to type. Nothing is changed."""
 
+import json
 import os
 import re
 import time
@@ -20,6 +21,7 @@ from chaos.faults.journal import Journal
 from chaos.record.history import NO_RESPONSE
 from chaos.state import HEALTHY_STATE, TargetState, run_check
 from common import background
+from common.formats import FORMAT
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
 from provisioning.action import ActionFailed
@@ -203,6 +205,12 @@ def parts(environment: Environment, checked: Checks) -> Mapping[str, str]:
         "administration": checked.access,
         "public host": checked.public,
     }
+
+
+def format_json(answer: Conclusion, states: Mapping[str, str]) -> str:
+    """The answer and the `states` of all parts as one line, for programs."""
+    values = {"site": answer.site.name.lower(), "sentence": answer.sentence, "commands": answer.commands}
+    return json.dumps({"format": FORMAT, **values, "parts": states}) + "\n"
 
 
 def show(environment: Environment, answer: Conclusion, checked: Checks, console: Console) -> None:

@@ -3,6 +3,8 @@
 import importlib
 from typing import Any
 
+from common.command import spell
+
 
 class ProviderError(Exception):
     """The environment's provider could not start its hypervisor; the message says why and what to do."""
@@ -13,8 +15,8 @@ class ProviderDown(ProviderError):
 
     def __init__(self, what: str, command: str) -> None:
         self.what = what
-        self.command = command
-        super().__init__(f"{what}; start it with `{command}`")
+        self.command = spell(command)
+        super().__init__(f"{what}; start it with `{self.command}`")
 
 
 def import_provider(package: str) -> Any:

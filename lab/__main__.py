@@ -13,6 +13,7 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
+from common.command import spell
 from common.poll import DeadlineExceeded, NotYet, poll
 from lab import provider
 from lab.daemon import namespace, resources
@@ -46,7 +47,7 @@ PASS_THROUGH = {"allow_extra_args": True, "ignore_unknown_options": True, "help_
 
 
 def _fail(message: str) -> NoReturn:
-    typer.echo(f"lab: {message}", err=True)
+    typer.echo(spell(f"lab: {message}"), err=True)
     raise typer.Exit(1)
 
 
@@ -106,7 +107,7 @@ def status() -> None:
     used = resources.find_resources(paths)
     if daemon is None:
         leftovers = f"; a crashed lab left {used}: remove them with `python -m lab down`" if used else ""
-        typer.echo(f"the lab is not up{leftovers}")
+        typer.echo(spell(f"the lab is not up{leftovers}"))
         raise typer.Exit(1)
     typer.echo(f"up since {daemon.started}: process {daemon.pid}, started from {daemon.folder}; {used}")
     table = Table()

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from common.command import spell
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.provider_interface import ProviderDown, ProviderError
 from lab.daemon import doctor, namespace, resources
@@ -109,7 +110,7 @@ def enter(**options: str) -> None:
         choose_virtual_machines(paths, names)
         namespace.join_network_of(daemon.pid)
     except (LabError, LabBusyError, BuildError, OSError) as error:
-        raise ProviderError(str(error)) from error
+        raise ProviderError(spell(str(error))) from error
 
 
 def choose_virtual_machines(paths: Paths, names: list[str]) -> None:

@@ -4,12 +4,14 @@ import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import dropwhile
 from pathlib import Path
 from typing import Annotated
 
 import typer
 from rich.console import Console
 
+from common.command import spell
 from environments.model import Visit
 from load.capacity import report as capacity_report
 from load.capacity.result import FILE as CAPACITY_FILE
@@ -53,7 +55,7 @@ def _exit_on(*error_types: type[Exception]) -> Iterator[None]:
 
 
 def _command() -> str:
-    return shlex.join(["python", "-m", "load", *sys.argv[1:]])
+    return spell(shlex.join(["python", "-m", "load", *dropwhile(lambda word: word == "load", sys.argv[1:])]))
 
 
 @app.command("run")

@@ -1,10 +1,12 @@
 """`python -m provisioning`: build the target of an environment, or show what would be built."""
 
+import json
 from typing import Annotated
 
 import typer
 from rich.console import Console
 
+from common.formats import FORMAT
 from provisioning.report import ProgressPrinter, create_prompt, print_build_result, print_forecast
 from provisioning.session import EXPECTED_ERRORS, open_session
 
@@ -24,6 +26,7 @@ def main(
             help="Build a new target with the site of its newest backup, of backup ID, or of a FOLDER from elsewhere.",
         ),
     ] = "",
+    as_json: Annotated[bool, typer.Option("--json", help="Also print the changes as JSON on standard output.")] = False,
 ) -> None:
     """Build the target that an environment file describes.
 
@@ -42,7 +45,10 @@ def main(
         console.print("stopped; run the same command again to continue", style="red")
         raise typer.Exit(130) from error
     code = print_build_result(console, result, plan=plan)
-    if plan:
+    if as_json:
+        changes = {action: lines for action, lines in result.changes.items() if lines}
+        typer.echo(json.dumps({"format": FORMAT, "changes": changes, "manual_settings": result.manual_settings}))
+    elif plan:
         print_forecast(console, env)
     raise typer.Exit(code)
 

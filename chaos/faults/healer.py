@@ -9,6 +9,7 @@ import argparse
 import os
 import pwd
 import select
+import shlex
 import shutil
 import signal
 import subprocess
@@ -22,6 +23,7 @@ from pathlib import Path
 
 from chaos.faults.journal import HealFailed, Journal
 from chaos.record.ledger import delete_leftovers
+from common.command import spell
 from provisioning.session import Session, open_session
 from provisioning.target.state import EnvironmentLocked, State
 
@@ -69,7 +71,7 @@ def start_healer(state: State, name_or_file: str) -> Iterator["subprocess.Popen[
             goes_on = "the healer keeps trying" if process.poll() is None else "the healer has exited"
             sys.stderr.write(
                 f"NOT undone: {names}; {goes_on}, see {journal.log}; "
-                f"or try `python -m chaos heal --env {name_or_file}`\n"
+                f"or try `{spell('python -m chaos heal')} --env {shlex.quote(name_or_file)}`\n"
             )
 
 

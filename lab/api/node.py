@@ -7,10 +7,10 @@ from typing import Annotated
 from fastapi import Depends, FastAPI
 
 from lab.api import serializers
-from lab.api.parameters import Count, NodeParameters, Vmid, one_of
+from lab.api.parameters import Count, NodeParameters, Parameters, Vmid, one_of
 from lab.api.responses import Data
 from lab.api.rights import CallerRights
-from lab.api.routes import NODE_PATH
+from lab.api.routes import API_PATH, NODE_PATH
 from lab.pve import host
 from lab.pve.hypervisor import EmulatedHypervisor
 from lab.pve.tasks import Task
@@ -57,6 +57,11 @@ class TaskLogParameters(TaskParameters):
 
 def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
     """Add these calls to `app`."""
+
+    @app.get(f"{API_PATH}/nodes")
+    def nodes(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+        # Only what haproof reads.
+        return Data([{"id": f"node/{hypervisor.node}", "type": "node", "node": hypervisor.node, "status": "online"}])
 
     @app.get(f"{NODE_PATH}/time")
     def get_time(_: Annotated[NodeParameters, Depends(NodeParameters.read)]) -> Data:

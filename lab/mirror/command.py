@@ -28,7 +28,7 @@ def bound(argv: Sequence[str | Path]) -> list[str]:
     """
     words = [str(word) for word in argv]
     if shutil.which(words[0]) is None:
-        raise BuildError(f"{words[0]} is not installed; run `make setup`, or `python -m lab doctor`")
+        raise BuildError(f"{words[0]} is not installed; `python -m lab doctor` names its package")
     return ["setpriv", "--pdeathsig", "KILL", *words]
 
 
@@ -41,11 +41,13 @@ def run(
     timeout_s: float = 1800,
 ) -> str:
     """Run `argv` and return its standard output; raises BuildError with the end of its output if it fails."""
+    # `haproof` sets this for its own modules. Scripts of other projects import the files beside them.
+    inherited = {name: value for name, value in os.environ.items() if name != "PYTHONSAFEPATH"}
     try:
         done = subprocess.run(
             bound(argv),
             cwd=cwd,
-            env={**os.environ, **(env or {})},
+            env={**inherited, **(env or {})},
             input=stdin,
             capture_output=True,
             text=True,

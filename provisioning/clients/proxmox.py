@@ -292,6 +292,13 @@ class ProxmoxClient:
         answer = self._call(self._api, "get", "version", {})
         return self._read("its version", answer, lambda row: str(row["version"]))
 
+    def nodes(self) -> list[str]:
+        """The names of the Proxmox cluster's nodes that are not offline."""
+        rows = self._call(self._api, "get", "nodes", {})
+        return self._read(
+            "its nodes", rows, lambda rows: sorted(str(row["node"]) for row in rows if row.get("status") != "offline")
+        )
+
     def time_s(self) -> int:
         """The node's clock, in seconds since 1970."""
         return self._read("its time", self.call("get", "time"), lambda row: int(row["time"]))

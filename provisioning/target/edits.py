@@ -8,6 +8,7 @@ from ipaddress import IPv4Address
 from typing import Any
 from urllib.parse import unquote
 
+from common.command import spell
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
@@ -104,7 +105,7 @@ def check_restore(survey: Survey) -> None:
         raise ActionFailed(
             f"the target already has the site of an earlier restore, from {restored}; {survey.restoring} was not "
             "restored, and nothing was changed. To keep that site, run the same command without --restore. To replace "
-            "it, first remove the target: python -m provisioning.removal"
+            f"it, first remove the target: {spell('python -m provisioning.removal')}"
         )
 
 

@@ -3,6 +3,7 @@
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from common.command import spell
 from common.provider_interface import import_provider
 from environments.model import Environment, Machine
 
@@ -43,4 +44,4 @@ def host(environment: Environment) -> str:
 def _read_commands(environment: Environment) -> dict[str, str]:
     package = environment.hypervisor.provider
     commands: dict[str, str] = import_provider(package).MANUAL_COMMANDS if package else MANUAL_COMMANDS
-    return commands
+    return {place: spell(command) for place, command in commands.items()}

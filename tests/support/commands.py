@@ -12,12 +12,15 @@ import typer
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/commands.md"
-MODULES = ("provisioning", "provisioning.removal", "chaos", "load", "certificate", "lab")
+MODULES = ("haproof.commands", "provisioning", "provisioning.removal", "chaos", "load", "certificate", "lab")
 INTRODUCTION = """\
 # Commands
 
 Every command explains itself with `--help`. This page is made from these texts by `python -m tests.support.commands`.
 `make help` lists the targets of the Makefile.
+
+`haproof chaos`, `load`, `certificate` and `lab` have the subcommands and options of `python -m chaos` and so on, which
+work in a checkout. There, `python -m haproof` is `haproof`.
 """
 
 
@@ -49,14 +52,15 @@ def _describe_module(module: str) -> Iterator[str]:
         app = typer.Typer(add_completion=False)
         app.command()(main.main)
         command = typer.main.get_command(app)
-    yield from _describe_command(f"python -m {module}", command, command.context_class(command))
+    name = "haproof" if module == "haproof.commands" else f"python -m {module}"
+    yield from _describe_command(name, command, command.context_class(command))
 
 
 def _describe_command(name: str, command: Any, context: Any) -> Iterator[str]:
     """Yield the lines about a command, its arguments and options, and then about its subcommands."""
     if command.hidden:
         return
-    yield f"{'##' if name.count(' ') == 2 else '###'} `{name}`"
+    yield f"{'###' if ' ' in name.removeprefix('python -m ') else '##'} `{name}`"
     yield from (re.sub(r"\s*\n\s*", " ", paragraph) for paragraph in (command.help or "").strip().split("\n\n"))
     yield ""
     rows = [row for parameter in command.params if (row := parameter.get_help_record(context)) and row[0] != "--help"]

@@ -1,0 +1,34 @@
+"""Starts the command line, with haproof's modules ahead of those in the user's folder."""
+
+import os
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+PACKAGE = Path(__file__).resolve().parent
+TREE = PACKAGE / "tree" if (PACKAGE / "tree").is_dir() else PACKAGE.parent
+
+
+def main() -> None:
+    """Run the command in `sys.argv`, and exit."""
+    sys.path.insert(0, str(TREE))
+    # Children are started with `python -m`, which would prefer a `chaos.py` in the current folder.
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(TREE), os.environ.get("PYTHONPATH"))))
+    os.environ["PYTHONSAFEPATH"] = "1"
+    from common.command import COMMAND
+    from haproof.commands import app
+
+    os.environ[COMMAND] = find_own_command(Path(sys.argv[0]))
+    try:
+        app(prog_name="haproof")
+    except ModuleNotFoundError as error:
+        sys.exit(f"Python lacks {error.name}. For the lab, install haproof with its extra, as `haproof[lab]`.")
+
+
+def find_own_command(script: Path) -> str:
+    """What a user types to start `script` again."""
+    if script.name == "__main__.py":
+        return shlex.join([sys.executable, "-m", "haproof"])
+    on_path = shutil.which(script.name)
+    return shlex.quote(script.name if on_path and script.samefile(on_path) else str(script.absolute()))

@@ -1,0 +1,1 @@
+"""`haproof init`: writes the environment file of a new site."""

@@ -1,0 +1,116 @@
+"""`haproof init` writes a valid file that fits the host, and asks only for the rest."""
+
+import stat
+from types import SimpleNamespace
+
+import pytest
+
+from environments.load import EnvironmentInvalid, load_environment
+from provisioning.actions.machines import TEMPLATE_TAG
+from provisioning.clients.proxmox import Vm
+from provisioning.init.command import write_file
+from provisioning.init.questions import NoAnswer, Questions
+
+GIVEN = {"api_url": "192.0.2.5", "token": "env:PVE_TOKEN", "admin_email": "me@example.net"}
+
+
+def create_vm(vmid, *tags):
+    return Vm(vmid, "other", "running", frozenset(tags), template=False, on_node=True)
+
+
+@pytest.fixture
+def host(monkeypatch):
+    """A host on which nothing has the name that the design expects."""
+    host = SimpleNamespace(node_names=["alpha"], machines=[create_vm(121), create_vm(9000)])
+    host.answers = {
+        "storage": [{"storage": "tank", "content": "images,rootdir"}, {"storage": "iso", "content": "iso,import"}],
+        "network": [
+            {"iface": "vmbr0", "cidr": "192.0.2.5/24"},
+            {"iface": "vmbr7", "cidr": "10.20.20.1/24"},
+            {"iface": "vmbr8", "cidr": "172.31.0.1/24"},
+        ],
+        "status": {"cpuinfo": {"cpus": 3}},
+    }
+    client = SimpleNamespace(
+        nodes=lambda: host.node_names,
+        vms=lambda: {vm.vmid: vm for vm in host.machines},
+        call=lambda _method, path, **_: host.answers[path],
+    )
+    monkeypatch.setattr("provisioning.init.host.ProxmoxClient", lambda *_, **__: client)
+    monkeypatch.setenv("PVE_TOKEN", "a token for tests")
+    for name in ("HAPROOF_PVE_TOKEN", "HAPROOF_CLOUDFLARE_TOKEN"):
+        monkeypatch.delenv(name, raising=False)
+    return host
+
+
+def init(folder, design="seed", **given):
+    return load_environment(write_file("blog", design, Questions(GIVEN | given, interactive=False), folder))
+
+
+@pytest.mark.parametrize("design", ["seed", "ha-seed"])
+def test_file_fits_the_host(host, tmp_path, design):
+    environment = init(tmp_path, design)
+    hypervisor = environment.hypervisor
+    assert (hypervisor.node, hypervisor.storage, hypervisor.import_storage) == ("alpha", "tank", "iso")
+    assert (str(hypervisor.api_url), hypervisor.template.vmid) == ("https://192.0.2.5:8006/", 9001)
+    assert [network.bridge for network in environment.networks.values()] == ["vmbr8", "vmbr7"]
+    assert environment.machine("srvk8s-worker01").vmid == 1121
+    assert max(machine.cores for machine in environment.machines) == 3
+    assert (environment.edge, environment.chaos.allowed) == (None, False)
+
+
+def test_template_of_another_target_is_shared(host, tmp_path):
+    host.machines = [create_vm(9000, TEMPLATE_TAG)]
+    assert init(tmp_path).hypervisor.template.vmid == 9000
+
+
+def test_secrets_are_private_and_not_in_the_file(host, tmp_path):
+    site = init(tmp_path).wordpress
+    assert site.admin_password.reveal() != site.database_password.reveal()
+    assert site.admin_password.reveal() not in (tmp_path / "blog.toml").read_text()
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (site.admin_password.path, tmp_path / "blog.secrets")] == [
+        0o600,
+        0o700,
+    ]
+
+
+@pytest.mark.parametrize("title", ['Tom\'s "Café" \\ 😀', "a\n[chaos]\nallowed = true", "{{ name }}\x7f "])
+def test_any_title_is_kept(host, tmp_path, title):
+    assert init(tmp_path, title=title).wordpress.title == title
+
+
+def test_person_is_asked_only_for_the_rest(host, tmp_path, monkeypatch):
+    host.node_names = ["alpha", "beta"]
+    cloudflare = ["WWW.example.net", "a" * 32, "b" * 32, "typed Cloudflare token"]
+    typed = iter(["192.0.2.5", "", "", "typed token", "", "", "me@example.net", *cloudflare, "gamma", "beta"])
+    monkeypatch.setattr("typer.prompt", lambda _, default, **__: next(typed) or default)
+    environment = load_environment(write_file("blog", "seed", Questions({}, interactive=True), tmp_path))
+    edge = environment.public_side
+    assert (environment.hypervisor.node, environment.hypervisor.token.reveal()) == ("beta", "typed token")
+    assert (edge.public_host, edge.admin_emails) == ("www.example.net", ("me@example.net",))
+    assert edge.api_token.reveal() == "typed Cloudflare token"
+
+
+@pytest.mark.parametrize(
+    ("given", "message"),
+    [
+        ({"storage": "iso"}, "--storage: expected one of tank"),
+        ({"public_host": "www.example.net"}, "add --account-id"),
+        ({"admin_email": "me"}, "wordpress.admin_email"),
+        ({"token": "made-up-token"}, "never the secret itself"),
+        ({"design": "../seed"}, "--design: expected one of"),
+    ],
+)
+def test_invalid_answer_leaves_no_file(host, tmp_path, given, message):
+    with pytest.raises((NoAnswer, EnvironmentInvalid), match=message) as raised:
+        init(tmp_path, **given)
+    assert "made-up" not in str(raised.value)
+    assert not (tmp_path / "blog.toml").exists()
+
+
+def test_second_run_changes_nothing(host, tmp_path):
+    password = init(tmp_path, title="First").wordpress.admin_password.reveal()
+    with pytest.raises(NoAnswer, match="exists"):
+        init(tmp_path, title="Second")
+    (tmp_path / "blog.toml").unlink()
+    assert init(tmp_path).wordpress.admin_password.reveal() == password

@@ -1,0 +1,106 @@
+"""The wheel installs one package, and its command works in a folder that has modules with the names of haproof's."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+from pathlib import Path
+
+import pytest
+
+from common.command import COMMAND, spell
+from common.version import read_release
+
+ROOT = Path(__file__).parents[2]
+TIMEOUT_S = 600
+
+
+def run(*argv, **options):
+    return subprocess.run(argv, capture_output=True, text=True, timeout=TIMEOUT_S, check=False, **options)
+
+
+@pytest.fixture(scope="module")
+def prefix(tmp_path_factory):
+    """A virtual environment with the wheel. It borrows the libraries of this one, as unit tests have no network."""
+    folder = tmp_path_factory.mktemp("installed")
+    built = run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder / "dist", cwd=ROOT)
+    assert built.returncode == 0, built.stderr
+    venv.create(folder)
+    options = ("--no-deps", "--no-index", "--python", folder / "bin/python")
+    installed = run(sys.executable, "-m", "uv", "pip", "install", *options, *(folder / "dist").iterdir())
+    assert installed.returncode == 0, installed.stderr
+    (next(folder.glob("lib/*/site-packages")) / "libraries.pth").write_text(sysconfig.get_path("purelib"))
+    return folder
+
+
+@pytest.fixture
+def haproof(prefix, tmp_path):
+    for name in ("chaos", "load", "common", "steps", "conftest"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('a module of the user has run')")
+    variables = {
+        "PATH": f"{prefix}/bin:{os.defpath}",
+        "HOME": str(tmp_path),
+        "HAPROOF_LAB_STATE": str(tmp_path / "lab"),
+        "HAPROOF_LAB_RUN": str(tmp_path / "run"),
+    }
+    return lambda *arguments, **more: run("haproof", *arguments, cwd=tmp_path, env=variables | more)
+
+
+def test_wheel_has_one_package_with_all_files(prefix):
+    packages = next(prefix.glob("lib/*/site-packages"))
+    assert [path.name for path in packages.iterdir() if not path.suffix] == ["haproof"]
+    tracked = run("git", "ls-files", cwd=ROOT).stdout.splitlines()
+    needed = [name for name in tracked if "/" in name and not name.startswith((".", "docs/", "tests/", "haproof/"))]
+    assert [name for name in needed if not (packages / "haproof/tree" / name).is_file()] == []
+
+
+def test_help_does_not_import_the_code_of_commands(haproof):
+    result = haproof("build", "--help", PYTHONPROFILEIMPORTTIME="1")
+    assert "--give-up" in result.stdout
+    assert [name for name in ("provisioning", "kubernetes", "requests", "_pytest") if f" {name}" in result.stderr] == []
+
+
+def test_version_is_that_of_the_project(haproof):
+    assert haproof("--version").stdout == f"haproof {read_release(ROOT)}\n"
+
+
+def test_shell_completes_commands_of_groups(haproof):
+    words = {"COMP_WORDS": "haproof certificate ve", "COMP_CWORD": "2"}
+    assert haproof(_HAPROOF_COMPLETE="complete_bash", **words).stdout.split() == ["verify"]
+
+
+def test_certificate_of_an_earlier_version_verifies(haproof, tmp_path):
+    shutil.copytree(ROOT / "tests/samples/certificate-2", tmp_path / "old")
+    result = haproof("certificate", "verify", "old", "--key", "old/signer.pem", "--json")
+    assert (result.returncode, json.loads(result.stdout)["known"]) == (0, True)
+
+
+def test_status_prints_a_command_that_can_be_pasted(haproof):
+    result = haproof("status", "--json")
+    answer = json.loads(result.stdout)
+    assert (result.returncode, answer["site"], answer["commands"]) == (1, "down", ["haproof lab up"])
+
+
+def test_check_finds_the_features(haproof):
+    result = haproof("check", "--collect-only", "-q")
+    assert (result.returncode, "test_the_site_sends_email" in result.stdout) == (0, True), result.stdout + result.stderr
+    assert "loses_its_power" not in result.stdout
+
+
+@pytest.mark.parametrize(
+    ("text", "spelled"),
+    [
+        ("python -m chaos heal --env pytest", "haproof heal --env pytest"),
+        ("python -m chaos run a", "haproof chaos run a"),
+        ("python -m provisioning.removal", "haproof remove"),
+        ("try `python -m lab down && python -m lab up`", "try `haproof lab down && haproof lab up`"),
+        ("python -m lab.mirror build", "python -m lab.mirror build"),
+    ],
+)
+def test_commands_are_spelled_as_the_run_was_started(text, spelled, monkeypatch):
+    assert spell(text) == text
+    monkeypatch.setenv(COMMAND, "haproof")
+    assert spell(text) == spelled
