@@ -1,0 +1,29 @@
+"""Names, commands and options of commit f032c5c still exist."""
+
+import subprocess
+import sys
+
+from tests.support.released import COMMAND, FILE, ROOT, list_commands, list_gone
+
+
+def test_released_commands_options_and_make_targets_exist():
+    """Another test keeps docs/commands.md up to date."""
+    released = {line.removeprefix(COMMAND) for line in FILE.read_text().splitlines() if line.startswith(COMMAND)}
+    assert {"python -m chaos run --dry-run", "pytest --no-build", "make certify"} <= released
+    assert released - list_commands((ROOT / "docs/commands.md").read_text(), (ROOT / "Makefile").read_text()) == set()
+
+
+def test_released_python_names_exist():
+    command = [sys.executable, "-m", "tests.support.released"]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stdout) == (0, ""), result.stderr
+
+
+def test_missing_name_is_found():
+    names = ["poll(what,patience_s)", "NotYet", "NotYet.ever", "wait"]
+    assert [name.removeprefix("common.poll.") for name in list_gone("common.poll", names)] == [
+        "poll(patience_s)",
+        "NotYet.ever",
+        "wait",
+    ]
+    assert list(list_gone("common.nothing", [])) == ["common.nothing"]
