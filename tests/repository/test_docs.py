@@ -21,6 +21,7 @@ import typer
 from chaos.drills import DRILLS
 from environments.load import find_environment
 from environments.validation import matches_host
+from haproof.commands import app as haproof_app
 from lab.pve import role
 from tests.support import commands as commands_page
 from tests.support.readme import HEAD
@@ -28,7 +29,9 @@ from tests.support.readme import HEAD
 ROOT = Path(__file__).parents[2]
 PROXMOX = (ROOT / "docs/proxmox.md").read_text()
 PAGES = sorted(page for page in ROOT.rglob("*.md") if not {".venv", "out"} & set(page.relative_to(ROOT).parts))
-COMMAND = re.compile(r"(?:^|[\s/])(?:python -m (?P<module>[a-z][\w.]*)|(?P<tool>pytest|make))(?P<rest>(?: .*)?)$")
+COMMAND = re.compile(
+    r"(?:^|[\s/])(?:python -m (?P<module>[a-z][\w.]*)|(?P<tool>pytest|make|^haproof(?= )))(?P<rest>(?: .*)?)$"
+)
 MODULES = ("chaos", "load", "certificate", "lab")
 
 
@@ -100,7 +103,7 @@ def list_commands(program: str) -> list[tuple[str, DocumentedCommand]]:
 
 
 def test_documented_modules_exist() -> None:
-    modules = {command.program for _, command in DOCUMENTED_COMMANDS} - {"make", "pytest"}
+    modules = {command.program for _, command in DOCUMENTED_COMMANDS} - {"make", "pytest", "haproof"}
     assert modules >= set(MODULES)
     assert [module for module in modules if importlib.util.find_spec(module) is None] == []
 
@@ -109,6 +112,17 @@ def test_documented_modules_exist() -> None:
 def test_documented_subcommands_and_options_exist(module: str) -> None:
     cli = load_cli(module)
     assert [f"{page}: {error}" for page, command in list_commands(module) for error in find_errors(command, cli)] == []
+
+
+def test_documented_commands_of_haproof_exist() -> None:
+    errors = []
+    for page, command in list_commands("haproof"):
+        name, *rest = command.arguments or ("--help",)
+        if name in MODULES:
+            errors += [f"{page}: {e}" for e in find_errors(DocumentedCommand(name, tuple(rest)), load_cli(name))]
+        elif name not in ("certify", "check", "target", "lock"):  # pytest's options; lines in descriptions of VMs
+            errors += [f"{page}: {error}" for error in find_errors(command, typer.main.get_command(haproof_app))]
+    assert errors == []
 
 
 def test_documented_pytest_options_and_markers_exist() -> None:
