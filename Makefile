@@ -46,7 +46,7 @@ ruler: setup ## outages of known length, measured as drills measure them; half a
 
 faults: setup ## bring-ups cut off at every action and drills killed at any moment; about an hour
 	$(RUN)/python -m lab down --delete
-	$(RUN)/pytest tests/target/test_interruptions.py tests/target/test_wounds.py
+	$(RUN)/pytest tests/target/test_interruptions.py tests/target/test_site_faults.py tests/target/test_wounds.py
 
 edits: setup ## the lab's file edited in eighteen ways while its site is in use, and grown out of its single points of failure; 45 minutes
 	$(RUN)/pytest tests/target/test_site_edits.py tests/target/test_variants.py tests/target/test_growing.py --chaos lab

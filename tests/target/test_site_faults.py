@@ -98,6 +98,7 @@ def test_missing_export_is_reported_with_server_and_path(target: Session) -> Non
     assert source in message
 
 
+@pytest.mark.faults
 def test_manually_changed_password_is_reported(target: Session) -> None:
     database, cluster = target.database, target.cluster
     database.query(f"ALTER USER {database.account} IDENTIFIED BY 'another one'")
@@ -107,6 +108,7 @@ def test_manually_changed_password_is_reported(target: Session) -> None:
     assert target.environment.wordpress.database_password.reveal() not in message
 
 
+@pytest.mark.faults
 def test_stopped_sql_node_is_named_during_installation(target: Session) -> None:
     database, cluster = target.database, target.cluster
     target.shell.check(database.machine, "systemctl stop mysql")
@@ -115,6 +117,7 @@ def test_stopped_sql_node_is_named_during_installation(target: Session) -> None:
     assert "machine: srvdbm-sql01" in message
 
 
+@pytest.mark.faults
 def test_tunnel_client_with_revoked_token_gets_new_token(target: Session) -> None:
     shell, tunnel_client = target.shell, get_first_machine(target, Role.TUNNEL)
     shell.check(
