@@ -87,7 +87,7 @@ def site(say):
     site.install(list_plugins())
     site.run("permalinks", "/%postname%/")
     administrator = site.log_in(requests.Session())
-    for path in FIRST_PAGES:
+    for path in ("/wp-admin/options-permalink.php", *FIRST_PAGES):  # the first one writes .htaccess
         assert administrator.request("GET", path, timeout_s=TIMEOUT_S).status_code < 400, site.log[-2000:]
     return site
 
