@@ -8,6 +8,7 @@ from typing import Any
 
 import requests
 
+from common.poll import poll
 from environments.roles import Role
 from lab.edge.imap import ImapServer
 from lab.paths import Paths
@@ -73,7 +74,7 @@ class LabSite(SiteWithPlugins):
         """Copy files and folders of `source` to a folder of the site, as an owner does on the file server."""
         environment = self.session.environment
         target = shlex.quote(f"{environment.nfs.export}/{folder}")
-        script = f"mkdir -p {target} && tar -C {target} -xf - && chown -R www-data: {target}"
+        script = f"mkdir -p {target} && tar -C {target} --skip-old-files -xf - && chown -R www-data: {target}"
         archive = ("tar", "-C", str(source), "--exclude=.git", "-cf", "-", "--", *names)
         self.session.shell.pipe(archive, environment.with_role(Role.NFS)[0], script, timeout_s=TIMEOUT_S)
 
@@ -83,7 +84,13 @@ class LabSite(SiteWithPlugins):
         self.copy(SCRIPTS, ["barrier.php", "no-firewall.php"], "wp-content/mu-plugins")
         self.copy(plugins[0].parent, [plugin.name for plugin in plugins], "wp-content/plugins")
         administrator = self.log_in(requests.Session())
-        listed = administrator._rest("GET", "plugins", timeout_s=TIMEOUT_S)
-        names = {item["plugin"].partition("/")[0]: item["plugin"] for item in listed}
+
+        def find_plugins() -> dict[str, str] | None:
+            """A replica sees new files when its cache of their folder expires."""
+            listed = administrator._rest("GET", "plugins", timeout_s=TIMEOUT_S)
+            names = {item["plugin"].partition("/")[0]: item["plugin"] for item in listed}
+            return names if all(plugin.name in names for plugin in plugins) else None
+
+        names = poll("the plugins in the administration", find_plugins, timeout_s=120, interval_s=5)
         for plugin in plugins:
             administrator._rest("POST", f"plugins/{names[plugin.name]}", json={"status": "active"}, timeout_s=TIMEOUT_S)
