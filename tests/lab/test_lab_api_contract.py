@@ -225,7 +225,7 @@ def call_all_endpoints(lab: LabClient) -> Iterator[tuple[str, str, Any]]:
     yield call("POST", f"{QEMU}/101/agent/ping")
     for name in ("network-get-interfaces", "get-host-name"):
         yield call("GET", f"{QEMU}/101/agent/{name}")
-    for path in ("/version", "/access/permissions", "/nodes/pve/status", "/cluster/nextid"):
+    for path in ("/version", "/access/permissions", "/nodes", "/nodes/pve/status", "/cluster/nextid"):
         yield call("GET", path)
     yield call("GET", "/cluster/resources", type="vm")
     for path in ("time", "network", "tasks", "storage", "storage/local-lvm/content"):

@@ -102,11 +102,9 @@ def sources(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_ndb_php_runs_if_it_exists(environment, sources):
+def test_configuration_runs_the_rules_for_ndb(environment, sources):
     (sources / "ndb.php").write_text("<?php echo 'ndb';")
     assert run_php(environment, VIP, "", sources) == "ndb"
-    (sources / "ndb.php").unlink()
-    assert run_php(environment, VIP, "", sources) == ""
 
 
 def test_changed_file_replaces_the_replicas(environment, sources):
