@@ -15,7 +15,7 @@ def explain_newer(version: object) -> str:
     return f"a later version wrote it (format {version}, and this one reads up to {FORMAT}): upgrade haproof"
 
 
-class Versioned(BaseModel, frozen=True):
+class Versioned(BaseModel):
     """A stored document, or the first line of one."""
 
     format: int = FORMAT

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Self
 
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, ConfigDict, ValidationError
 
 from common.formats import Versioned
 from load.capacity.search import Capacity, Trial
@@ -52,9 +52,10 @@ class CapacitySearch(BaseModel, frozen=True, extra="forbid"):
         return Capacity(tuple(Trial(trial.rate, trial.misses) for trial in self.trials))
 
 
-class CapacityResult(Versioned, frozen=True, extra="forbid"):
+class CapacityResult(Versioned):
     """All searches of a run; `incomplete` is why it stopped early, or empty."""
 
+    model_config = ConfigDict(frozen=True, extra="forbid")
     header: RecordHeader
     searched: tuple[CapacitySearch, ...]
     incomplete: str = ""
