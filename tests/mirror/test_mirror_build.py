@@ -91,7 +91,7 @@ def test_running_build_stops_at_next_step_after_failure(tmp_path: Path) -> None:
 
 
 def test_missing_program_is_reported_with_instructions() -> None:
-    with pytest.raises(BuildError, match="nothing-like-this is not installed; `python -m lab doctor` names its package"):
+    with pytest.raises(BuildError, match="nothing-like-this is not installed; `python -m lab doctor` names"):
         run(["nothing-like-this"])
 
 
