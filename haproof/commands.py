@@ -161,7 +161,7 @@ def heal(env: Env = DEFAULT_ENV) -> None:
 @app.command()
 def restore(
     source: Annotated[
-        str, typer.Argument(metavar="newest|ID|FOLDER", help="A backup, or a folder with a site from elsewhere.")
+        str, typer.Argument(metavar="newest|ID|FOLDER", help="A backup, or a folder with an existing WordPress.")
     ],
     env: Env = DEFAULT_ENV,
     plan: Plan = False,

@@ -129,9 +129,9 @@ def _add_broken_promise(finding: Finding, services: Sequence[ServiceResult]) -> 
         for service in services
         if service.finding.verdict is Verdict.REFUTED and service.allowed and service.allowed.promised_s is not None
     ]
-    return (
-        finding if not broken or finding in broken else replace(finding, reason=f"{finding.reason}; {broken[0].reason}")
-    )
+    if not broken or finding in broken:
+        return finding
+    return replace(finding, reason=f"{finding.reason}; {broken[0].reason}")
 
 
 def _unless_incomplete(service: ServiceResult, drill_findings: Sequence[Finding]) -> ServiceResult:

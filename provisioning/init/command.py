@@ -98,7 +98,7 @@ def _ask_for_access(design: Environment, questions: Questions, secrets: SecretsF
 
 def _ask_for_site(design: Environment, questions: Questions) -> dict[str, str]:
     site = design.wordpress
-    example_email = site.admin_email if design.hypervisor.provider else None  # nobody reads it on a real host
+    example_email = site.admin_email if design.hypervisor.provider else None  # only the provider has that mailbox
     return {
         "title": questions.ask("title", "Title of the site", design.name),
         "admin_user": questions.ask("admin_user", "Login name of its administrator", site.admin_user),

@@ -17,7 +17,7 @@ def name_option(key: str) -> str:
 
 @dataclass(frozen=True)
 class Questions:
-    """`given` has the values of options by key. Without `interactive`, nobody is asked, and defaults apply."""
+    """`given` has the values of options by key. Without `interactive`, there is no prompt, and defaults apply."""
 
     given: Mapping[str, str]
     interactive: bool
@@ -33,7 +33,7 @@ class Questions:
         return default
 
     def choose(self, key: str, question: str, choices: Sequence[str], usual: str) -> str:
-        """One of `choices`; nobody is asked if there is only one. Raises NoAnswer.
+        """One of `choices`; without a prompt if there is only one. Raises NoAnswer.
 
         Without any choice this returns `usual`: the check of the host then says how to create it.
         """
