@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import signal
+import stat
 import subprocess
 import tomllib
 from contextlib import contextmanager
@@ -126,7 +127,9 @@ class FileServer:
         return (self.root / "log").read_text()
 
     def list_packs(self):
-        return {file for file in self.repository.glob("data/*/*") if re.fullmatch(r"[0-9a-f]{64}", file.name)}
+        """Packs whose upload has ended: restic makes them read-only last, and uploads one again if that fails."""
+        named = (file for file in self.repository.glob("data/*/*") if re.fullmatch(r"[0-9a-f]{64}", file.name))
+        return {file for file in named if not file.stat().st_mode & stat.S_IWUSR}
 
     def count_backups(self, host):
         return len(json.loads(self.run(f"{RESTIC} snapshots --json --no-lock --host {host}", check=True).stdout))
