@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import sqlite3
+import subprocess
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,6 +26,7 @@ from load.results import record
 from load.results.objective import summarize_record
 from provisioning.action import ActionFailed
 from provisioning.backup.restore import FORMAT_TAG, BackupDamaged, list_backups, restore_files
+from provisioning.backup.settings import DUMP, RESTIC
 from provisioning.clients.ssh import CommandResult
 from provisioning.target import survey
 from provisioning.target.record import encode_text
@@ -74,6 +76,32 @@ def test_drill_record_opens(folder):
 def test_load_records_open(folder):
     assert summarize_record(record.read(folder / "load")).failed == 3
     assert [trial.rate for trial in CapacityResult.read(folder / "capacity").searched[0].trials][-2:] == [25, 28]
+
+
+@each_format
+def test_history_of_runs_opens_and_takes_a_new_run(folder, tmp_path):
+    with Archive.at(Path(shutil.copy(folder / "history.sqlite", tmp_path))) as archive:
+        (run,) = archive.runs("lab", 5)
+        assert (run.promises["P1"], run.promises["P2"], [*run.figures.values()]) == ("refuted", "proven", [46.0])
+        archive.add(tmp_path, Record.read(SAMPLES / "certificate-2"))
+        assert len(archive.runs("lab", 5)) == 2
+
+
+@pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")
+def test_backup_of_format_2_is_restored(environment, tmp_path):
+    repository = shutil.copytree(SAMPLES / "format-2/backups", tmp_path / "repository")
+    (repository / "locks").mkdir(exist_ok=True)
+
+    def run(script):
+        restic = f"env RESTIC_PASSWORD='for this sample' restic --no-cache --repo {repository}"
+        done = subprocess.run(["sh", "-c", script.replace(RESTIC, restic)], capture_output=True, text=True, check=False)
+        return CommandResult(done.returncode, done.stdout, done.stderr)
+
+    (backup,) = list_backups(run, environment.backup)
+    restore_files(run, backup, f"{tmp_path}/site")
+    assert backup.identity == "a" * 12
+    assert Path(f"{tmp_path}/site{backup.export}/wp-content/uploads/café.txt").read_text() == "an upload\n"
+    assert "CREATE TABLE wp_posts" in Path(f"{tmp_path}/site{DUMP}").read_text()
 
 
 @pytest.mark.parametrize(
