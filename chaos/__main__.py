@@ -21,7 +21,7 @@ from rich.table import Table
 from certificate.history.archive import Archive
 from certificate.output.evidence import Evidence, make_private
 from certificate.output.redaction import Redactor
-from chaos.cause import Analysis, Conclusion, SiteState
+from chaos.cause import Conclusion, SiteState
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.report import print_result, write_report
@@ -34,7 +34,7 @@ from chaos.record.history import History, HistoryError
 from chaos.runner import DrillRun, build_command, plan_drill
 from chaos.schedule import create_drill, create_schedule, list_data_machines, reduce_schedule
 from chaos.state import UNREACHABLE_ERRORS, TargetState
-from chaos.status import ANSWER_S, CHECKS_MIN_S, format_json, get_process_age_s, parts, run_checks, show
+from chaos.status import ANSWER_S, CHECKS_MIN_S, diagnose, format_json, get_process_age_s, parts, show
 from common.estimate import Durations, WorkEstimate
 from common.formats import FORMAT
 from common.provider_interface import ProviderDown, ProviderError
@@ -288,8 +288,7 @@ def status(env: Env = "lab", as_json: Json = False) -> None:
         sys.stderr.write(f"{error}\n")
         sys.stdout.write(format_json(Conclusion(SiteState.UNKNOWN, str(error)), {}) if as_json else "")
         raise typer.Exit(SiteState.UNKNOWN.value) from error
-    checked = run_checks(session, max(ANSWER_S - get_process_age_s(), CHECKS_MIN_S))
-    answer = Analysis(session.environment, env, checked).answer()
+    answer, checked = diagnose(session, env, max(ANSWER_S - get_process_age_s(), CHECKS_MIN_S))
     if as_json:
         sys.stdout.write(format_json(answer, parts(session.environment, checked)))
     else:

@@ -1,5 +1,6 @@
 """Derive an answer from the states of a target's parts: does the site work, what is broken, what to type."""
 
+import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -26,6 +27,8 @@ API_SERVER, ETCD = "kube-apiserver", "etcd"  # kubelet runs them, not systemd
 CLUSTER_PARTS = ("nodes", "add-ons", "restarts", "endpoints", "replicas")
 NAMED_MAX = 2  # causes in the first line; the commands repair all of them
 RUNS_WITHOUT_FAULTS = ("building", "healing", "planning", "removing")  # what these runs write into the lock
+CRASHING, MASKED = "exiting at each start", "masked"  # states of a service
+EVIDENCE_MAX = 8  # lines
 SHELL_LOOP_MIN = 3  # from so many machines on, one loop starts all
 
 
@@ -42,16 +45,47 @@ class SiteState(Enum):
 class MachineReport:
     """What a machine reports over SSH: services that do not run, with their state, and full directories.
 
-    `unknown` is why it reports nothing although it runs: it refuses the login, or is too slow.
+    `unknown` is why it reports nothing although it runs: it refuses the login, or is too slow. `journal` has the last
+    errors of its services.
     """
 
     stopped: Mapping[str, str] = field(default_factory=dict)
     full: tuple[str, ...] = ()
     unknown: str = ""
+    journal: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         services = [f"{service} {state}" for service, state in self.stopped.items()]
         return ", ".join([*services, *(f"{directory} full" for directory in self.full), self.unknown]).strip(", ")
+
+
+@dataclass(frozen=True)
+class Cause:
+    """A fault that is not the consequence of another; `commands` repair it.
+
+    It is not `certain` if the only sign is a check without a result: the machine may just be busy. `evidence` has what
+    the part itself said.
+    """
+
+    what: str
+    commands: tuple[str, ...]
+    machine: Machine | None = None
+    certain: bool = True
+    evidence: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Trace:
+    """What became of the requests of people (see `chaos.diagnosis`).
+
+    `editors` is their state. `pages` and `writes` say where the requests of visitors and editors fail. `events` are
+    what Kubernetes says about nodes that are not well, its recent warnings, and the logs of replicas that do not run.
+    """
+
+    editors: str = HEALTHY_STATE
+    pages: tuple[Cause, ...] = ()
+    writes: tuple[Cause, ...] = ()
+    events: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -74,28 +108,23 @@ class Checks:
     healer_log: Path | None = None
     holder: LockHolder | None = None
     remote_holder: LockHolder | None = None
-
-
-@dataclass(frozen=True)
-class Cause:
-    """A fault that is not the consequence of another; `commands` repair it.
-
-    It is not `certain` if the only sign is a check without a result: the machine may just be busy.
-    """
-
-    what: str
-    commands: tuple[str, ...]
-    machine: Machine | None = None
-    certain: bool = True
+    trace: Trace = Trace()
 
 
 @dataclass(frozen=True)
 class Conclusion:
-    """Whether the site works, the sentence that says why, and what to type."""
+    """Whether the site works, the sentence that says why, what to type, and what the parts themselves said."""
 
     site: SiteState
     sentence: str
     commands: tuple[str, ...] = ()
+    evidence: tuple[str, ...] = ()
+
+
+def spell_build(env: str) -> tuple[str, ...]:
+    """The commands that show what a build would change, and build."""
+    command = spell(f"python -m provisioning --env {shlex.quote(env)}")
+    return (f"{command} --plan", command)
 
 
 @dataclass(frozen=True)
@@ -120,7 +149,7 @@ class Analysis:
         machines, edge = list(self._find_machine_causes()), list(self._find_public_causes())
         reported = [*self._find_database_causes(), *self._find_cluster_causes()]
         if checks.public == HEALTHY_STATE:
-            return self._conclude_working(_select_certain([*machines, *edge]) or _select_certain(reported))
+            return self._conclude_readable(_select_certain([*machines, *edge]) or _select_certain(reported))
         if works_inside and offline:
             sentence = "The site works inside; unknown for visitors: this computer does not reach Cloudflare."
             return Conclusion(
@@ -128,7 +157,8 @@ class Analysis:
             )
         if works_inside:
             tunnel = [cause for cause in machines if cause.machine and cause.machine.role is Role.TUNNEL]
-            causes = tunnel if len(tunnel) == len(self.environment.with_role(Role.TUNNEL)) else edge
+            is_cut_off = len(tunnel) == len(self.environment.with_role(Role.TUNNEL))
+            causes = tunnel if is_cut_off else _select_certain(checks.trace.pages) or edge
             return _conclude_down("The site is down for visitors, and works inside", causes, machines)
         return self._conclude_down_inside(machines, reported, edge)
 
@@ -144,21 +174,42 @@ class Analysis:
         broken = {cause.machine for cause in machines}
         deciding = [machine for group in self._list_required_groups() if broken.issuperset(group) for machine in group]
         causes = [cause for machine in deciding for cause in machines if cause.machine == machine]
-        others = [*machines, *reported]
-        return _conclude_down(
-            "The site is down", causes or _select_certain(others) or others or edge, _select_certain(machines)
+        # The database's own report says more than the error that the site gets from it.
+        database, traced = _select_certain(list(self._find_database_causes())), self.checks.trace.pages
+        is_lost = any(
+            group and {c.machine for c in database}.issuperset(group) for group in self._list_required_groups()
         )
+        others = [*machines, *reported]
+        causes = causes or (database if is_lost else _select_certain(traced)) or _select_certain(others)
+        return _conclude_down("The site is down", causes or [*traced, *others] or edge, _select_certain(machines))
+
+    def _conclude_readable(self, causes: Sequence[Cause]) -> Conclusion:
+        """Visitors get the front page; `causes` are the faults of parts."""
+        trace = self.checks.trace
+        if writes := _select_certain(trace.writes):
+            # A full disk is the cause of the error that an editor gets.
+            full = [c for c in causes if c.machine and self.checks.inside.get(c.machine.name, MachineReport()).full]
+            start = f"The site works for visitors, but editors {trace.editors}"
+            return _conclude(SiteState.REDUCED, start, [*writes, *full], causes)
+        return self._conclude_working(causes or _select_certain(trace.pages))
 
     def _conclude_working(self, causes: Sequence[Cause]) -> Conclusion:
         if causes:
             start = "The site works, without redundancy" if causes[0].machine else "The site works, with a fault"
-            return Conclusion(SiteState.REDUCED, f"{start}: {_join_causes(causes)}.", _list_commands(causes))
+            return _conclude(SiteState.REDUCED, start, causes)
         checks = self.checks
-        checked = {**checks.states, "Cloudflare": checks.account, "administration": checks.access}
+        checked = {
+            **checks.states,
+            "editors": checks.trace.editors,
+            "Cloudflare": checks.account,
+            "administration": checks.access,
+        }
         unclear = [name for name, state in checked.items() if state != HEALTHY_STATE]
         unclear += [name for name, inside in checks.inside.items() if inside.unknown]
-        if unclear:
-            return Conclusion(SiteState.REDUCED, f"The site works; these checks did not finish: {', '.join(unclear)}.")
+        doubts = [*checks.trace.pages, *checks.trace.writes]
+        if unclear or doubts:
+            sentence = f"The site works; these checks did not finish: {', '.join(unclear) or 'requests to replicas'}."
+            return Conclusion(SiteState.REDUCED, sentence, (), (*_list_whats(doubts), *_list_evidence(doubts)))
         return Conclusion(SiteState.HEALTHY, "The site works; every part is healthy.")
 
     def _conclude_unreachable(self, *, offline: bool) -> Conclusion:
@@ -184,8 +235,7 @@ class Analysis:
 
     @property
     def _build_commands(self) -> tuple[str, ...]:
-        command = spell(f"python -m provisioning --env {shlex.quote(self.env)}")
-        return (f"{command} --plan", command)
+        return spell_build(self.env)
 
     @property
     def _heal_commands(self) -> tuple[str, ...]:
@@ -271,8 +321,11 @@ class Analysis:
             look = manual.on_machine(self.environment, machine, "uptime")
             return Cause(f"{name} {report.unknown}", (look,), certain=False)
         stopped = {service: state for service, state in report.stopped.items() if not self._is_consequence(service)}
-        units = dict.fromkeys("kubelet" if service in (API_SERVER, ETCD) else service for service in stopped)
-        commands = [f"systemctl restart {' '.join(units)}"] if units else []
+        # systemd already restarts a service that crashes: that helps only after its disk has room again.
+        restarted = [service for service, state in stopped.items() if state != CRASHING or report.full]
+        units = dict.fromkeys("kubelet" if service in (API_SERVER, ETCD) else service for service in restarted)
+        commands = [f"systemctl unmask {service}" for service, state in stopped.items() if state == MASKED]
+        commands += [f"systemctl restart {' '.join(units)}"] if units else []
         what = f"{' and '.join(f'{service} is {state}' for service, state in stopped.items())} on {name}"
         if report.full:
             what = f"{name} has no room left in {' and '.join(report.full)}"
@@ -280,7 +333,7 @@ class Analysis:
             sizes = (f"du -xh --threshold=200M {directory}" for directory in report.full)
             commands = ["journalctl --vacuum-size=50M", *sizes, *commands]
         ssh_commands = tuple(manual.on_machine(self.environment, machine, command) for command in commands)
-        return Cause(what, ssh_commands, machine) if ssh_commands else None
+        return Cause(what, ssh_commands, machine, evidence=report.journal) if stopped or report.full else None
 
     def _is_consequence(self, service: str) -> bool:
         """Whether a service is down because of others: an API server exits when etcd loses its quorum."""
@@ -323,9 +376,13 @@ class Analysis:
             restart = manual.on_machine(self.environment, machine, "systemctl restart containerd kubelet")
             yield Cause(f"the Kubernetes API on {machine.name} does not respond", (restart,), machine, certain=False)
             return
+        trace = self.checks.trace
         for part, state in states.items():
             certain = not state.startswith(NO_RESPONSE)
-            yield Cause(f"Kubernetes reports of its {part}: {state}", self._build_commands, certain=certain)
+            # Of these, a build repairs only objects that differ from the file, which the trace has compared.
+            commands = _list_commands([cause for cause in trace.pages if cause.commands == self._build_commands])
+            said = re.sub(r" (False|Unknown)\b", " is not Ready", state) if part == "nodes" else state
+            yield Cause(f"Kubernetes reports of its {part}: {said}", commands, certain=certain, evidence=trace.events)
 
     def _find_public_causes(self) -> Iterator[Cause]:
         """The public side, as Cloudflare's API reports it and as a visitor sees it."""
@@ -333,15 +390,16 @@ class Analysis:
         if not environment.edge:
             return
         host = environment.edge.public_host
+        running = [machine for machine in environment.with_role(Role.TUNNEL) if machine.name in checks.inside]
+        journal = tuple(line for machine in running for line in checks.inside[machine.name].journal)
         if checks.account != HEALTHY_STATE and not checks.account.startswith(NO_RESPONSE):
             yield Cause(f"Cloudflare is not set up as declared ({checks.account})", self._build_commands)
         elif checks.public == NO_TUNNEL:
             restart = f"systemctl restart {CLOUDFLARED}"
-            running = [machine for machine in environment.with_role(Role.TUNNEL) if machine.name in checks.inside]
             commands = tuple(manual.on_machine(environment, machine, restart) for machine in running)
-            yield Cause(f"Cloudflare has {NO_TUNNEL}, though {CLOUDFLARED} runs", commands)
+            yield Cause(f"Cloudflare has {NO_TUNNEL}, though {CLOUDFLARED} runs", commands, evidence=journal)
         elif checks.public != HEALTHY_STATE:
-            yield Cause(f"https://{host}/ fails ({checks.public})", (f"curl -v https://{host}/", *self._build_commands))
+            yield Cause(f"https://{host}/ fails ({checks.public})", (f"curl -v https://{host}/",), evidence=journal)
         if checks.access != HEALTHY_STATE and not checks.access.startswith(NO_RESPONSE):
             yield Cause(f"the administration is {checks.access}", self._build_commands)
 
@@ -351,13 +409,30 @@ def _select_certain(causes: Sequence[Cause]) -> list[Cause]:
 
 
 def _conclude_down(start: str, causes: Sequence[Cause], others: Sequence[Cause]) -> Conclusion:
-    return Conclusion(SiteState.DOWN, f"{start}: {_join_causes(causes)}.", _list_commands([*causes, *others]))
+    return _conclude(SiteState.DOWN, start, causes, others)
+
+
+def _conclude(site: SiteState, start: str, causes: Sequence[Cause], others: Sequence[Cause] = ()) -> Conclusion:
+    """Name `causes`; the commands repair `others`, too."""
+    every = [*causes, *others]
+    return Conclusion(site, f"{start}: {_join_causes(causes)}.", _list_commands(every), _list_evidence(every))
 
 
 def _join_causes(causes: Sequence[Cause]) -> str:
-    what = list(dict.fromkeys(cause.what for cause in causes)) or ["no check says why"]
+    what = _list_whats(causes) or ["no check says why"]
     more = len(what) - NAMED_MAX
     return ", and ".join(what) if more <= 0 else f"{', '.join(what[:NAMED_MAX])}, and {more} more"
+
+
+def _list_whats(causes: Sequence[Cause]) -> list[str]:
+    return list(dict.fromkeys(cause.what for cause in causes))
+
+
+def _list_evidence(causes: Sequence[Cause]) -> tuple[str, ...]:
+    """Of the first one of equal causes: all replicas say the same."""
+    first = {cause.what: cause for cause in reversed(causes)}
+    lines = (line for what in _list_whats(causes) for line in first[what].evidence)
+    return tuple(dict.fromkeys(lines))[:EVIDENCE_MAX]
 
 
 def _list_commands(causes: Sequence[Cause]) -> tuple[str, ...]:

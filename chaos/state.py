@@ -15,6 +15,7 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import chain
 from typing import Any
+from urllib.parse import urldefrag, urljoin
 
 from kubernetes.client.exceptions import ApiException
 from websocket import WebSocketException
@@ -48,7 +49,7 @@ from provisioning.clients.public import PublicHost
 from provisioning.clients.wordpress import INSTALLER, WordPressClient
 from provisioning.session import Session
 
-VISIT_TIMEOUT_S = 10
+VISIT_TIMEOUT_S, REDIRECTS_MAX = 10, 8
 FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for them at its start; later checks use all rounds
 BOOT_S = 120  # a machine with a large disk to check may need so long until it responds
 HEALTHY_STATE, DOWN_PREFIX = "healthy", "down: "
@@ -269,6 +270,10 @@ class TargetState:
         require_healthy({"public host": self.public_host()})
         return True
 
+    def front_page(self) -> str:
+        """The state of the site at its virtual address."""
+        return run_check(self._site)
+
     def public_host(self, timeout_s: float = VISIT_TIMEOUT_S) -> str:
         """The state of the public host; HEALTHY_STATE, too, if the environment has none."""
         edge = self.session.environment.edge
@@ -343,10 +348,13 @@ class TargetState:
         return f"{DOWN_PREFIX}{', '.join(missing)}" if missing else HEALTHY_STATE
 
     def _site(self) -> str:
-        reply = WordPressClient(f"http://{self.session.environment.wordpress.vip}").request(
-            "GET", "/", timeout_s=VISIT_TIMEOUT_S
-        )
-        return _check_front_page(reply.status_code, reply.headers.get("Location", ""), reply.content)
+        visitor = WordPressClient(f"http://{self.session.environment.wordpress.vip}")
+
+        def get(path: str) -> tuple[int, str, bytes]:
+            reply = visitor.request("GET", path, timeout_s=VISIT_TIMEOUT_S)
+            return reply.status_code, reply.headers.get("Location", ""), reply.content
+
+        return _check_front_page(visitor.url, get)
 
     def _announcers(self, rounds: int = ROUNDS) -> list[str]:
         environment = self.session.environment
@@ -386,23 +394,35 @@ def run_check(check: Callable[[], str]) -> str:
 
 def _check_public_host(public: PublicHost, timeout_s: float) -> str:
     """Request the front page at the public host."""
+
+    def get(path: str) -> tuple[int, str, bytes]:
+        reply = public.get(path, timeout_s=timeout_s)
+        return reply.status, reply.header("Location"), reply.body
+
     try:
-        reply = public.get("/", timeout_s=timeout_s)
+        return _check_front_page(f"https://{public.name}", get, public.name)
     except socket.gaierror:
         return NO_ADDRESS
     except ssl.SSLError as error:
         return f"its certificate: {error.reason}"
-    if redirects_to_login(reply.status, reply.header("Location"), public.name):
-        return "Access asks every visitor to log in"
-    if reply.status == TUNNEL_LOST:
-        return NO_TUNNEL
-    return _check_front_page(reply.status, reply.header("Location"), reply.body)
 
 
-def _check_front_page(status: int, location: str, body: bytes) -> str:
-    """A whole page is healthy; so is a redirect, unless it leads to the installer."""
-    if INSTALLER in location:
-        return NO_TABLES
-    if location and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-        return HEALTHY_STATE
-    return explain_incomplete_page(status, body) or HEALTHY_STATE
+def _check_front_page(site: str, get: Callable[[str], tuple[int, str, bytes]], public_name: str = "") -> str:
+    """A whole page is healthy, also after redirects; so is a redirect to another site.
+
+    `get` returns the status, the Location header and the body for a path of `site`.
+    """
+    path = "/"
+    for _ in range(REDIRECTS_MAX):
+        status, location, body = get(path)
+        if public_name and redirects_to_login(status, location, public_name):
+            return "Access asks every visitor to log in"
+        if INSTALLER in location:
+            return NO_TABLES
+        if not (location and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST):
+            return NO_TUNNEL if status == TUNNEL_LOST else explain_incomplete_page(status, body) or HEALTHY_STATE
+        url = urldefrag(urljoin(f"{site}{path}", location)).url
+        if not url.startswith(f"{site}/"):
+            return HEALTHY_STATE
+        path = url.removeprefix(site)
+    return f"endless redirects, to {path}"

@@ -4,19 +4,23 @@ import json
 import os
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, wait
 from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from textwrap import indent
+from textwrap import fill, indent
 
 import requests
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from chaos.cause import API_SERVER, ETCD, Checks, Conclusion, MachineReport, SiteState
+from certificate.output.redaction import Redactor
+from chaos.cause import API_SERVER, CRASHING, ETCD, MASKED, Analysis, Checks, Conclusion, MachineReport, SiteState
+from chaos.diagnosis.quotes import select_errors
+from chaos.diagnosis.trace import Tracer
 from chaos.faults.journal import Journal
 from chaos.record.history import NO_RESPONSE
 from chaos.state import HEALTHY_STATE, TargetState, run_check
@@ -25,9 +29,9 @@ from common.formats import FORMAT
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
 from provisioning.action import ActionFailed
-from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.clients.access import redirects_to_login
 from provisioning.clients.cloudflare import PROTECTED, Account
+from provisioning.clients.disks import build_disk_script, parse_disks
 from provisioning.clients.proxmox import HypervisorError
 from provisioning.clients.public import PublicHost
 from provisioning.clients.ssh import HostKeyChanged, Unreachable
@@ -51,15 +55,15 @@ def list_units(environment: Environment, role: Role) -> tuple[tuple[str, ...], .
 
 
 def build_report_script(environment: Environment, machine: Machine) -> str:
-    """A script that prints the state of a machine's services, its listening ports, and its free disk space.
-
-    It checks only named directories: a list of all file systems would hang while a file server is down.
-    """
+    """A script that prints the state of a machine's services, their errors, its listening ports and free disk space."""
     units = " ".join(chain.from_iterable(list_units(environment, machine.role)))
-    directories = " ".join(dict.fromkeys(("/", "/var", DATA_DIRECTORY, environment.nfs.export, *machine.disks_gib)))
+    # cloudflared keeps running when it cannot do its work.
+    is_well = "false" if machine.role is Role.TUNNEL else "systemctl is-active -q $unit"
+    journal = "journalctl -u $unit -n 30 --since -10min --no-pager -q -o cat"
     return (
-        f"systemctl show -p LoadState -p ActiveState -- {units}; ss -Hltn; "
-        f"stat -f -c 'disk %i %a %b %d %c %n' {directories} 2>/dev/null; true"
+        f"systemctl show -p LoadState -p ActiveState -p SubState -- {units}; ss -Hltn; "
+        f'for unit in {units}; do {is_well} || {journal} | sed "s/^/journal $unit /"; done; '
+        f"{build_disk_script(environment, machine)}"
     )
 
 
@@ -68,9 +72,9 @@ def parse_machine_report(environment: Environment, role: Role, output: str) -> M
     states = [dict(re.findall(r"^(\w+)=(.*)$", block, re.MULTILINE)) for block in output.split("\n\n")]
     declared = list_units(environment, role)
     activity = {
-        unit: state["ActiveState"]
+        unit: _describe_unit(state)
         for unit, state in zip(chain.from_iterable(declared), states, strict=False)
-        if state.get("LoadState") == "loaded"
+        if state.get("LoadState") in ("loaded", MASKED)
     }
     stopped = {}
     for alternatives in declared:
@@ -80,16 +84,19 @@ def parse_machine_report(environment: Environment, role: Role, output: str) -> M
     if role is Role.CONTROL_PLANE:
         listening = set(re.findall(r"^LISTEN\s+\d+\s+\d+\s+\S*:(\d+)\s", output, re.MULTILINE))
         stopped |= {name: "down" for name, port in PORTS.items() if str(port) not in listening}
-    return MachineReport(stopped, tuple(_find_full_directories(output)))
+    full = (disk.directory for disk in parse_disks(output) if max(disk.used, disk.inodes_used) > 1 - FREE_MIN)
+    journal = [
+        f"journal of {unit}: {line}"
+        for unit in (stopped or activity)
+        for line in select_errors(re.findall(rf"^journal {re.escape(unit)} (.*)$", output, re.MULTILINE))
+    ]
+    return MachineReport(stopped, tuple(full), journal=tuple(journal))
 
 
-def _find_full_directories(output: str) -> Iterator[str]:
-    seen = set()
-    for id_, *numbers, directory in re.findall(r"^disk (\S+) (\d+) (\d+) (\d+) (\d+) (\S+)$", output, re.MULTILINE):
-        blocks_free, blocks, inodes_free, inodes = map(int, numbers)
-        if id_ not in seen and (blocks_free < blocks * FREE_MIN or inodes_free < inodes * FREE_MIN):
-            yield directory
-        seen.add(id_)
+def _describe_unit(state: Mapping[str, str]) -> str:
+    if state["LoadState"] == MASKED and state["ActiveState"] != "active":
+        return MASKED
+    return CRASHING if state.get("SubState") == "auto-restart" else state["ActiveState"]
 
 
 def get_process_age_s() -> float:
@@ -98,19 +105,28 @@ def get_process_age_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) - started_ticks / os.sysconf("SC_CLK_TCK")
 
 
-def run_checks(session: Session, timeout_s: float) -> Checks:
+def diagnose(session: Session, env: str, timeout_s: float) -> tuple[Conclusion, Checks]:
+    """Run all checks; returns the answer without secrets, and their results. `env` is as on the command line."""
+    checked = run_checks(session, timeout_s, env)
+    answer, hide = Analysis(session.environment, env, checked).answer(), Redactor.of(session.environment).text
+    return replace(answer, sentence=hide(answer.sentence), evidence=tuple(map(hide, answer.evidence))), checked
+
+
+def run_checks(session: Session, timeout_s: float, env: str = "") -> Checks:
     """Run all checks at once; one that takes longer than `timeout_s` is no response. Changes and locks nothing."""
     environment, state = session.environment, session.state
     session = replace(session, limit_s=timeout_s - MARGIN_S)
     target = TargetState(session)
+    trace = background.start(Tracer(target, env or environment.name, timeout_s).trace)
     machines = {machine.name: partial(_read_machine_report, session, machine) for machine in environment.machines}
     outside: dict[str, Callable[[], str]] = {}
     if environment.edge:
         public = PublicHost.of(environment.edge)
+        visit = background.start(partial(target.public_host, timeout_s))
         outside = {
-            "public": partial(target.public_host, timeout_s),
+            "public": visit.result,
             "access": partial(run_check, partial(_check_access, public, timeout_s)),
-            "account": partial(run_check, partial(_check_cloudflare, environment)),
+            "account": partial(run_check, partial(_check_cloudflare, environment, visit, timeout_s / 2)),
         }
     lock = {"lock": partial(_read_lock_holder, session)}
     remote_lock = background.start(lambda: background.gather(lock, timeout_s, None))
@@ -134,6 +150,7 @@ def run_checks(session: Session, timeout_s: float) -> Checks:
         healer_log=journal.log if journal.log.exists() else None,  # exists only if the healer failed
         holder=state.holder(),
         remote_holder=remote_lock.result()["lock"],
+        trace=trace.result(),
     )
 
 
@@ -176,11 +193,14 @@ def _check_access(public: PublicHost, timeout_s: float) -> str:
     return f"{NO_RESPONSE}HTTP {reply.status}" if reply.status >= requests.codes.bad_request else "open to everybody"
 
 
-def _check_cloudflare(environment: Environment) -> str:
-    """HEALTHY_STATE if Cloudflare's API reports a tunnel from the public host to the site, otherwise what is wrong.
+def _check_cloudflare(environment: Environment, visit: "Future[str]", patience_s: float) -> str:
+    """HEALTHY_STATE if Cloudflare leads from the public host to the site, otherwise what is wrong.
 
-    Raises ActionFailed if the API does not respond or refuses.
+    Its API is asked only if the `visit` of the public host fails or is slow: loading its client takes seconds of CPU
+    time from the other checks. Raises ActionFailed if the API does not respond or refuses.
     """
+    if wait([visit], patience_s).done and visit.result() == HEALTHY_STATE:
+        return HEALTHY_STATE
     try:
         missing = TunnelDeclared(Account(environment)).pending()
     except ActionFailed as error:
@@ -201,6 +221,7 @@ def parts(environment: Environment, checked: Checks) -> Mapping[str, str]:
         "machines": checked.states["machines"],
         "services": "; ".join(problems) or HEALTHY_STATE,
         **checked.states,
+        "editors": checked.trace.editors,
         "Cloudflare": checked.account,
         "administration": checked.access,
         "public host": checked.public,
@@ -210,7 +231,7 @@ def parts(environment: Environment, checked: Checks) -> Mapping[str, str]:
 def format_json(answer: Conclusion, states: Mapping[str, str]) -> str:
     """The answer and the `states` of all parts as one line, for programs."""
     values = {"site": answer.site.name.lower(), "sentence": answer.sentence, "commands": answer.commands}
-    return json.dumps({"format": FORMAT, **values, "parts": states}) + "\n"
+    return json.dumps({"format": FORMAT, **values, "evidence": answer.evidence, "parts": states}) + "\n"
 
 
 def show(environment: Environment, answer: Conclusion, checked: Checks, console: Console) -> None:
@@ -223,7 +244,14 @@ def show(environment: Environment, answer: Conclusion, checked: Checks, console:
     # The commands are in consecutive lines, with an empty line before the first and after the last.
     for command in answer.commands:
         console.print(Text(f"\n{indent(command, '    ')}"), soft_wrap=True, end="")
+    if answer.commands:
+        console.print()
+    elif answer.evidence:
+        console.print("\nhaproof knows no command that repairs this.")
+    if answer.evidence:
+        lines = (fill(line, console.width, initial_indent="- ", subsequent_indent="  ") for line in answer.evidence)
+        console.print(Text("\n".join(["", *lines])))
     table = Table.grid(padding=(0, 2, 0, 0))
     for name, state in parts(environment, checked).items():
         table.add_row(name, Text(state))
-    console.print("\n" if answer.commands else "", table, sep="\n")
+    console.print("", table, sep="\n")

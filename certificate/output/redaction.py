@@ -5,7 +5,7 @@ import re
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache
 from html.entities import codepoint2name
 from itertools import groupby
 
@@ -44,7 +44,9 @@ class Redactor:
         # Output may contain single lines of a key in PEM, so each line is a secret.
         lines = {line for secret in secrets for line in secret.split("\n") if len(line) >= SECRET_LENGTH_MIN}
         longest_first = sorted(lines, key=len, reverse=True)
-        self._patterns = [(_longest_word(line), re.compile(_pattern(line))) for line in longest_first]
+        self._lines = [(_longest_word(line), line) for line in longest_first]
+        # On demand: all of them take most of a second, which `status` does not have.
+        self._compile = cache(lambda line: re.compile(_pattern(line)))
         self._plain = [form.encode("utf-8", "surrogatepass") for line in lines for form in {line, repr(line)[1:-1]}]
         # Cached, because the same words occur in each line of a drill's record.
         self._hides_secret = lru_cache(10_000)(self._decodes_to_secret)
@@ -67,7 +69,7 @@ class Redactor:
         return TOKENS.sub(rb"\1" + MARK, b"\n".join(map(self._line, content.split(b"\n"))))
 
     def _line(self, line: bytes) -> bytes:
-        if not self._patterns:
+        if not self._lines:
             return line
         for pattern in self._candidates(line):
             line = pattern.sub(MARK, line)
@@ -80,7 +82,7 @@ class Redactor:
         Without encoded characters, a line can only match if it contains the secret's longest word.
         """
         coded = CODED_LETTER.search(line)
-        return (pattern for word, pattern in self._patterns if coded or word in line)
+        return (self._compile(secret) for word, secret in self._lines if coded or word in line)
 
     def _decodes_to_secret(self, run: bytes, depth: int) -> bool:
         """Whether a secret is in `run`, encoded up to `depth` times as base64 or hexadecimal."""

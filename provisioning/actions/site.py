@@ -43,7 +43,8 @@ READY_TIMEOUT_S, INSTALLED_TIMEOUT_S = 1200, 120
 # after another replica has created it. During updates it would ignore maintenance mode, and then miss the new plugin.
 MOUNT_OPTIONS = ("hard", "nfsvers=3", "sync", "lookupcache=positive")
 # A page that needs PHP and the shared files, but no database: replicas stay Ready while the database is down.
-PROBE = {"httpGet": {"path": "/wp-includes/version.php", "port": 80}, "timeoutSeconds": 5}
+PROBE_PATH = "/wp-includes/version.php"
+PROBE = {"httpGet": {"path": PROBE_PATH, "port": 80}, "timeoutSeconds": 5}
 READINESS_PROBE = {**PROBE, "periodSeconds": 3, "failureThreshold": 3}
 # An interrupted copy starts again from the beginning: kubelet must not stop the container before its end.
 STARTUP_PROBE = {**PROBE, "periodSeconds": 2, "failureThreshold": READY_TIMEOUT_S // 2}

@@ -4,6 +4,14 @@ from pydantic import BaseModel, ConfigDict
 
 from environments.roles import Role
 
+# The kernel settings that the Pod network needs.
+SYSCTLS = {
+    "net.bridge.bridge-nf-call-iptables": 1,
+    "net.bridge.bridge-nf-call-ip6tables": 1,
+    "net.ipv4.ip_forward": 1,
+}
+SITE_OWNER = "www-data"  # of the site's files
+
 
 class JobPart(BaseModel):
     """A part of the job; contains no secrets, only their paths."""

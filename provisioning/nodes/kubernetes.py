@@ -6,14 +6,9 @@ from pyinfra.operations import files, server, systemd
 from environments.roles import Role
 from provisioning.nodes import facts, helm
 from provisioning.nodes.common import add_source, install_packages, run_after, write_file, write_unit_file
-from provisioning.nodes.job import Job, KubernetesJob, NodeJob
+from provisioning.nodes.job import SYSCTLS, Job, KubernetesJob, NodeJob
 from provisioning.nodes.texts import render
 
-SYSCTLS = {
-    "net.bridge.bridge-nf-call-iptables": 1,
-    "net.bridge.bridge-nf-call-ip6tables": 1,
-    "net.ipv4.ip_forward": 1,
-}
 CONTAINERD_CONFIG = "/etc/containerd/config.toml"
 KUBELET_DROP_IN = "/etc/systemd/system/kubelet.service.d/20-runtime.conf"
 CERTIFICATES = "haproof-certificates"  # the units that renew them

@@ -7,12 +7,12 @@ from pyinfra.operations import files, server, systemd
 
 from provisioning.nodes import facts
 from provisioning.nodes.common import add_source, install_packages, run_after, write_file
-from provisioning.nodes.job import Job, NfsJob, NodeJob
+from provisioning.nodes.job import SITE_OWNER, Job, NfsJob, NodeJob
 from provisioning.nodes.texts import SQL_PACKAGES, render
 
 # User 33 in Debian and in the WordPress image. In the design document, nobody:nogroup owns the directory with mode
 # 755: then WordPress cannot write its files there, and uploads fail.
-OWNER = "www-data"
+OWNER = SITE_OWNER
 GANESHA_CONFIG = "/etc/ganesha/ganesha.conf"
 GANESHA_REREAD = "/run/haproof-exports"  # touched after each reload of the exports
 

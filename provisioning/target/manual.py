@@ -1,5 +1,6 @@
 """Commands for manual repairs: on a machine, on the hypervisor, or to restart the hypervisor's API."""
 
+import re
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -24,6 +25,13 @@ def on_machine(environment: Environment, machine: Machine, command: str) -> str:
         machine=machine.name,
         command=command,
     )
+
+
+def on_database(environment: Environment, machine: Machine, statement: str, schema: str = "") -> str:
+    """The command line that runs SQL as root on an SQL node. It is piped, because SSH would drop its quotes."""
+    use = f"USE `{schema}`; " if schema else ""
+    text = re.sub(r'([$`"\\])', r"\\\1", f"{use}{statement}")
+    return f'echo "{text}" | {on_machine(environment, machine, "mysql")}'
 
 
 def on_hypervisor(environment: Environment, command: str) -> str:

@@ -379,7 +379,8 @@ def test_reports_of_kubernetes_and_database_are_used_last() -> None:
     [
         (200, "", b"<html><body>Hello world!</body></html>", HEALTHY_STATE),
         (200, "", b"", "an empty page"),
-        (302, "http://172.31.0.100/home/", b"", HEALTHY_STATE),
+        (302, "https://shop.example.net/", b"", HEALTHY_STATE),
+        (302, "/home/", b"", "endless redirects, to /home/"),
         (302, "http://172.31.0.100/wp-admin/install.php", b"", NO_TABLES),
         (500, "", b"", "HTTP 500"),
     ],
@@ -396,6 +397,12 @@ def test_empty_page_and_redirect_to_installer_are_outages(
     monkeypatch.setattr(PublicHost, "get", lambda *_, **__: public_response)
     target = create_target()
     assert (target._site(), target.public_host()) == (state, state)
+
+
+def test_page_behind_a_redirect_must_be_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    pages = {"/": PublicResponse(301, {"location": ("/de/",)}, b""), "/de/": PublicResponse(200, {}, b"")}
+    monkeypatch.setattr(PublicHost, "get", lambda _, path, **__: pages[path])
+    assert create_target().public_host() == "an empty page"
 
 
 def test_missing_tables_are_the_cause() -> None:
