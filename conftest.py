@@ -40,6 +40,12 @@ pytest_plugins = [
     "steps.site.vip",
     "steps.cluster.certificates",
     "steps.drift",
+    "steps.site.people",
+    "steps.outlook.restart",
+    "steps.outlook.replicas",
+    "steps.outlook.database",
+    "steps.outlook.supplies",
+    "steps.outlook.backups",
 ]
 NO_TARGET = 2  # exit code: nothing was tested
 IS_NEW = pytest.StashKey[bool]()  # whether this run created all machines of the target
@@ -53,6 +59,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--report", metavar="FILE", help="with --plan: also write the plan to FILE, without secrets")
     group.addoption("--yes", action="store_true", help="build even if that interrupts the site's visitors")
     group.addoption("--no-build", action="store_true", help="test the target as it is, without building")
+    group.addoption(
+        "--restore-test", action="store_true", help="allow the test that restores a backup on a new machine"
+    )
 
 
 def pytest_cmdline_main(config: pytest.Config) -> int | None:
@@ -96,7 +105,7 @@ def target(pytestconfig: pytest.Config) -> Iterator[Session]:
 
     It is opened when the first scenario needs it, so that unit tests never touch a target. If that fails, the run exits
     with one message. Permission for drills (--chaos) includes consent to interrupt visitors. Without that permission, a
-    run with --no-build changes no machine.
+    run with --no-build changes no machine; with --restore-test, it creates and deletes one of its own.
     """
     option, capture = pytestconfig.option, pytestconfig.pluginmanager.getplugin("capturemanager")
     with ExitStack() as held:
@@ -105,7 +114,7 @@ def target(pytestconfig: pytest.Config) -> Iterator[Session]:
                 session = open_session(option.env)
                 denial = explain_denial(session.environment, option.chaos)
                 permitted = not denial
-                session = replace(session, read_only=option.no_build and not permitted)
+                session = replace(session, read_only=option.no_build and not (permitted or option.restore_test))
                 held.enter_context(session.locked("certifying"))
                 if not option.no_build:
                     # So far only output is not captured. A build may ask for consent, and needs the input as well.

@@ -4,7 +4,6 @@ import hashlib
 import json
 import shlex
 import sys
-import textwrap
 import time
 from collections import Counter
 from collections.abc import Generator, Sequence
@@ -20,10 +19,13 @@ from pytest_bdd.scenario import scenario_wrapper_template_registry
 from certificate import limits, versions
 from certificate.history import figures
 from certificate.history.archive import Archive
+from certificate.history.growth import warn_of_shortage
+from certificate.outlook import Outlook
 from certificate.output import attestation
 from certificate.output.evidence import OUT, Evidence, make_private
 from certificate.output.page import VERDICT
 from certificate.output.redaction import Redactor
+from certificate.output.terminal import wrap, write_outcome, write_promise
 from certificate.promises import Scenario, get_tags, list_scenarios, read
 from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord, Software, with_verdicts
 from certificate.tolerances import TOLERANCES
@@ -38,9 +40,6 @@ from provisioning.session import Session
 
 CATEGORY = "not tested"
 EXIT_INCONCLUSIVE = 6  # pytest itself uses 0 to 5
-COLOURS = {Verdict.PROVEN: "green", Verdict.REFUTED: "red", Verdict.INCONCLUSIVE: "red", Verdict.NOT_TESTED: "yellow"}
-BY_DESIGN = "by design"
-WIDTH = 80
 COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)  # all tests ran, or -x stopped the run
 EVIDENCE = "evidence"  # the user property with which a scenario names a folder of evidence
 PLUGIN = "haproof-certificate"  # the name of this run's certificate in pytest's plugin manager
@@ -81,13 +80,14 @@ class Certificate:
         self._record: Record | None = None
         self._errors: list[str] = []
         self._redactor = Redactor()
+        self.outlook = Outlook()
 
     def evidence_folder(self, target: Session) -> Path:
         """The folder for this run's evidence."""
         return self._evidence(target).folder
 
     def _evidence(self, target: Session) -> Evidence:
-        return Evidence.of(OUT, target.environment.name, self._began)
+        return Evidence.of(self._config.option.out, target.environment.name, self._began)
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """Expect a result for every selected scenario."""
@@ -221,6 +221,8 @@ class Certificate:
                 figures={**figures.collect_scenario_figures(scenarios, evidence.folder), **front_page},
                 machines=_machines(target),
                 tolerances=TOLERANCES,
+                usage=tuple(self.outlook.usage),
+                warnings=tuple(self.outlook.warnings),
             ).with_computed_verdicts()
         )
         evidence.finish(record, tested.environment_file)
@@ -257,7 +259,8 @@ class Certificate:
                 return archive.compare_with_earlier(record)
         except OSError as error:
             self._errors.append(f"not compared with earlier runs: {error}")
-            return record
+            shortages = filter(None, (warn_of_shortage(usage, record.began) for usage in record.usage))
+            return record.model_copy(update={"warnings": (*record.warnings, *shortages)})
 
     def _add_to_history(self, target: Session, record: Record) -> None:
         """Add the run to the history; if that fails, the certificate stays valid."""
@@ -305,13 +308,13 @@ class Certificate:
         if reports := terminalreporter.stats.get(CATEGORY):
             terminalreporter.section(CATEGORY, yellow=True)
             for reason, count in Counter(str(vars(report)["not_tested"]) for report in reports).items():
-                terminalreporter.write_line(_wrap(f"{count} scenario{'s' * (count > 1)}: {reason}", "", "  "))
+                terminalreporter.write_line(wrap(f"{count} scenario{'s' * (count > 1)}: {reason}", "", "  "))
         if not self._scenario_runs:
             return
         promises, scenarios = self._get_results()
         terminalreporter.section("promises")
         for row in promises:
-            _write_promise(
+            write_promise(
                 terminalreporter, row, [scenario for scenario in scenarios if row.promise.id in scenario.promises]
             )
         self._write_verdict(terminalreporter)
@@ -331,10 +334,7 @@ class Certificate:
         if self._record is None or self._tested is None:
             return
         terminal.section("certificate")
-        terminal.write_line(_wrap(f"{self._record.outcome.capitalize()}: {self._record.summary}", "", "  "), bold=True)
-        others = (f"no promise, but: {one.name}: {one.reason}" for one in self._record.other_failures)
-        for line in (*self._record.reasons, *others, *self._record.changes, *map(str, self._record.slower)):
-            terminal.write_line(_wrap(line, "  ", "  "))
+        write_outcome(terminal, self._record)
         folder = self.evidence_folder(self._tested.target)
         terminal.write_line(f"The page:   {folder}/certificate.html")
         key = self._config.option.signing_key
@@ -354,26 +354,6 @@ def _read_drill_findings(run: ScenarioRun) -> list[Finding]:
         except (OSError, ValueError, KeyError) as error:
             findings.append(Finding(Verdict.INCONCLUSIVE, f"{file} cannot be read: {type(error).__name__}: {error}"))
     return findings
-
-
-def _write_promise(terminal: pytest.TerminalReporter, row: PromiseRecord, scenarios: Sequence[ScenarioRecord]) -> None:
-    """Print a promise, then why it is not proven."""
-    word = BY_DESIGN if row.evaluated.by_design else str(row.verdict)
-    terminal.write(f"{row.promise.id:<4}")
-    terminal.write(f"{word:<13}", **{COLOURS[row.verdict]: True})
-    indent = " " * 17
-    text = textwrap.wrap(row.promise.text, WIDTH - len(indent)) or [""]
-    terminal.write("\n".join([text[0], *(f"{indent}{line}" for line in text[1:]), ""]))
-    if row.evaluated.by_design:
-        terminal.write_line(_wrap(row.reason, indent))
-    for scenario in scenarios:
-        if scenario.failed or (terminal.verbosity > 0 and scenario.verdict is Verdict.NOT_TESTED):
-            terminal.write_line(_wrap(f"{scenario.verdict}: {scenario.name}: {scenario.reason}", indent))
-
-
-def _wrap(text: str, indent: str, hanging: str = "") -> str:
-    """Wrap text to 80 columns without breaking long words such as paths."""
-    return textwrap.fill(text, WIDTH, initial_indent=indent, subsequent_indent=indent + hanging, break_long_words=False)
 
 
 def _machines(target: Session) -> tuple[MachineRecord, ...]:
@@ -417,8 +397,9 @@ def _text(template: ScenarioTemplate) -> str:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add --signing-key."""
+    """Add --out and --signing-key."""
     group = parser.getgroup("haproof", "target")
+    group.addoption("--out", metavar="FOLDER", type=Path, default=OUT, help="folder for certificates (default: out)")
     group.addoption(
         "--signing-key",
         metavar="FILE",
@@ -448,3 +429,10 @@ def evidence_folder(pytestconfig: pytest.Config, target: Session) -> Path:
     folder = certificate.evidence_folder(target)
     make_private(folder.parent)  # drills write here, and secrets are removed only at the end of the run
     return folder
+
+
+@pytest.fixture(scope="session")
+def outlook(pytestconfig: pytest.Config) -> Outlook:
+    """Takes measurements and warnings for this run's certificate."""
+    certificate: Certificate = pytestconfig.pluginmanager.getplugin(PLUGIN)
+    return certificate.outlook

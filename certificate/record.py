@@ -95,6 +95,22 @@ class SlowerFigure(CertificateModel):
         return f"slower than before: {name_figure(self.name)}: {self.value:.1f}, usually {self.usual:.1f}; {interval}"
 
 
+class Usage(CertificateModel):
+    """The `share` that is used of something that can run out, such as a disk. At `limit`, it has."""
+
+    name: str
+    share: float
+    limit: float = 1.0
+    remedy: str = ""
+
+
+class Notice(CertificateModel):
+    """A warning. Its `subject` stays the same from run to run, whereas its `text` has figures and dates."""
+
+    subject: str
+    text: str
+
+
 class PromiseRecord(CertificateModel):
     """A promise and its verdict.
 
@@ -167,7 +183,7 @@ class Record(CertificateModel, Versioned):
     `figures` are measurements, such as response times, by name. `compared_with` is the number of earlier runs with the
     same environment file, and `figures_compared` the number of figures with enough earlier values. `slower` lists
     those that became worse. `changes` are verdicts that differ from the last run that tested the same promise or
-    scenario. `rules` judge the run, and `tolerances` say what its drills forgave.
+    scenario. `rules` judge the run, and `tolerances` say what its drills forgave. `warnings` change no verdict.
     """
 
     environment: str
@@ -191,6 +207,8 @@ class Record(CertificateModel, Versioned):
     changes: tuple[str, ...] = ()
     rules: Rules = CURRENT_RULES
     tolerances: tuple[str, ...] = ()
+    usage: tuple[Usage, ...] = ()
+    warnings: tuple[Notice, ...] = ()
 
     @property
     def summary(self) -> str:

@@ -6,7 +6,7 @@ from enum import IntEnum, StrEnum
 from typing import Protocol
 
 from certificate.promises import Promise
-from common.verdict import Finding, Gap, NotTested, Verdict
+from common.verdict import FailureSeen, Finding, Gap, NotTested, Verdict
 from provisioning.action import read_response_body
 
 DRILL, POWER_CUT, CORE = "drill", "power_cut", "core"  # tags of scenarios
@@ -88,13 +88,13 @@ NOT_SELECTED = Finding(Verdict.NOT_TESTED, "not selected in this run", Gap.LEFT_
 def classify_error(error: BaseException, *, during_steps: bool) -> Finding:
     """The finding that follows from an exception.
 
-    Only an assertion of a step refutes. Any other error, timeout or failed clean-up makes the scenario inconclusive;
-    it is never a pass.
+    An assertion of a step refutes, and so does an error that the target responded with. Any other error, timeout or
+    failed clean-up makes the scenario inconclusive; it is never a pass.
     """
     if isinstance(error, NotTested):
         return Finding(Verdict.NOT_TESTED, str(error), error.gap)
     message = read_error_message(error)
-    if isinstance(error, AssertionError) and during_steps:
+    if isinstance(error, AssertionError | FailureSeen) and during_steps:
         return Finding(Verdict.REFUTED, message)
     return Finding(Verdict.INCONCLUSIVE, f"{type(error).__name__}: {message}")
 

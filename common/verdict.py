@@ -31,6 +31,10 @@ class Emulated(NotTested):
     gap = Gap.EMULATED
 
 
+class FailureSeen(Exception):
+    """The target responded with an error of its own. That refutes a scenario, as an assertion does."""
+
+
 class Verdict(StrEnum):
     """The verdict of a scenario or a promise. Of several verdicts, the one that is first in this list decides."""
 

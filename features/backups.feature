@@ -15,9 +15,19 @@ Feature: Backups that can be restored
       Then an enabled backup job of the hypervisor contains each machine
       And a build would change nothing about the backups of the machines
 
+    @acceptance @M3
+    Scenario: The last backup has succeeded
+      Given an environment with backups
+      Then the last backup has succeeded, and the repository has a recent one
+
+    @acceptance @M3
+    Scenario: The backups of the machines go on
+      Given an environment with backups of its machines
+      Then no machine's newest backup is older than its schedule allows
+
   Rule: The site comes back from its backup alone
 
-    @disruptive @M3
+    @disruptive @restore_test @M3
     Scenario: One new machine opens the site from its newest backup
       Given an environment with backups
       When the newest backup is restored on one new machine that cannot reach the target

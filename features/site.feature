@@ -11,6 +11,10 @@ Feature: The site
       Then as many replicas as declared are Ready on different workers
 
     @acceptance @P3 @P4 @P7
+    Scenario: Visitors and editors are served
+      Then a visitor gets a whole page, and an editor could write, at every replica
+
+    @acceptance @P3 @P4 @P7
     Scenario: The site is configured as declared
       Then a build would change nothing about the site
 

@@ -162,10 +162,12 @@ def find_drill(item: pytest.Item) -> Drill | None:
 def permission(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> None:
     """Skip drills and disruptive scenarios without permission; raises NotTested.
 
-    Build checks need no permission if this run created all machines.
+    Build checks need no permission if this run created all machines. The restore test has an option of its own.
     """
     markers = {marker.name for marker in request.node.iter_markers()}
     if not markers & {"disruptive", "drill"}:
+        return
+    if "restore_test" in markers and pytestconfig.option.restore_test:
         return
     environment = request.getfixturevalue("target").environment
     if why := explain_denial(environment, pytestconfig.option.chaos):

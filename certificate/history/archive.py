@@ -8,8 +8,9 @@ from datetime import datetime
 from pathlib import Path
 
 from certificate.history.figures import RECOVERY_POINT
+from certificate.history.growth import WINDOW, Point, warn_of_shortage
 from certificate.history.trend import compare_figures
-from certificate.record import EarlierResult, PromiseRecord, Record, ScenarioRecord, SlowerFigure
+from certificate.record import EarlierResult, Notice, PromiseRecord, Record, ScenarioRecord, SlowerFigure
 from certificate.verdict import DRILL
 from common.formats import FORMAT, explain_newer
 from common.verdict import Verdict
@@ -26,6 +27,8 @@ CREATE TABLE IF NOT EXISTS figure (
 CREATE TABLE IF NOT EXISTS tested (
     environment TEXT NOT NULL, name TEXT NOT NULL, began TEXT NOT NULL, verdict TEXT NOT NULL,
     PRIMARY KEY (environment, name, began));
+CREATE TABLE IF NOT EXISTS usage (
+    run INTEGER NOT NULL REFERENCES run (id), name TEXT NOT NULL, share REAL NOT NULL, PRIMARY KEY (run, name));
 """
 TESTED = (Verdict.PROVEN, Verdict.REFUTED)
 BUSY_TIMEOUT_S = 30
@@ -98,11 +101,26 @@ class Archive:
                 "compared_with": count,
                 "figures_compared": len(effects),
                 "slower": slower,
+                "warnings": (*record.warnings, *self._list_shortages(record)),
                 "changes": tuple(self._changes(record)),
                 "promises": tuple(self._with_date(record, row) for row in record.promises),
                 "scenarios": tuple(self._with_earlier(record, scenario) for scenario in record.scenarios),
             }
         )
+
+    def _list_shortages(self, record: Record) -> Iterator[Notice]:
+        """With the measurements of all recent runs of the environment: an edit of its file frees no disk."""
+        rows = self._connection.execute(
+            "SELECT name, began, share FROM usage JOIN run ON run = id WHERE environment = ? AND began >= ?"
+            " ORDER BY began",
+            (record.environment, (record.began - WINDOW).isoformat(timespec="seconds")),
+        )
+        earlier: dict[str, list[Point]] = {}
+        for name, began, share in rows:
+            earlier.setdefault(name, []).append((datetime.fromisoformat(began), share))
+        for usage in record.usage:
+            if notice := warn_of_shortage(usage, record.began, earlier.get(usage.name, ())):
+                yield notice
 
     def get_last_result(self, environment: str, name: str) -> EarlierResult | None:
         """The last run that tested `name`: a promise's id, a scenario's name or a drill's description."""
@@ -164,6 +182,9 @@ class Archive:
         )
         self._connection.executemany(
             "INSERT INTO figure VALUES (?, ?, ?)", [(run_id, *pair) for pair in record.figures.items()]
+        )
+        self._connection.executemany(
+            "INSERT INTO usage VALUES (?, ?, ?)", [(run_id, usage.name, usage.share) for usage in record.usage]
         )
 
     def runs(self, environment: str, last: int) -> list[HistoryRun]:

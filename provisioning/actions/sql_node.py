@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 
 from common.poll import NotYet
+from common.verdict import FailureSeen
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
@@ -34,6 +35,10 @@ def quote_sql(text: str) -> str:
 def quote_schema(name: str) -> str:
     """A schema's name, escaped for GRANT, where `_` and `%` are wildcards."""
     return "`" + re.sub(r"([_%\\])", r"\\\1", name).replace("`", "``") + "`"
+
+
+class QueryRefused(ActionFailed, FailureSeen):
+    """The database responded to the site's account with an error."""
 
 
 @dataclass(frozen=True)
@@ -133,12 +138,12 @@ class Database:
         return self.shell.run(machine, command, stdin=options, timeout_s=60)
 
     def as_site(self, sql: str) -> list[tuple[str, ...]]:
-        """The rows that `sql` returns to the site's account in its schema; raises ActionFailed."""
+        """The rows that `sql` returns to the site's account in its schema; raises QueryRefused and Unreachable."""
         statement = f"USE `{self.site.database}`; {sql}"
         password = self.site.database_password.reveal()
         done = self.run_as_site_account(statement, machine=self.machine, address=self.own_address, password=password)
         if done.exit_code:
-            raise ActionFailed(
+            raise QueryRefused(
                 f"a query as the site's account failed on the SQL node: {done.stderr.strip()}",
                 machine=self.machine.name,
                 command=statement,

@@ -8,6 +8,8 @@ from typing import Any, Self
 import requests
 from bs4 import BeautifulSoup
 
+from common.verdict import FailureSeen
+
 TIMEOUT_S = 30
 INSTALL_TIMEOUT_S = 240  # NDB creates tables slowly
 NO_DATABASE = "Error establishing a database connection"
@@ -20,6 +22,17 @@ PRIVATE = "private"
 
 class WordPressError(Exception):
     """A request failed; the message has the request and the response."""
+
+
+class SiteFailed(WordPressError, FailureSeen):
+    """The response is an error of the server, or empty. A refusal, such as that of a wrong password, is none."""
+
+
+def create_error(request: str, reply: requests.Response) -> WordPressError:
+    """The error for an unexpected response."""
+    is_empty = reply.status_code == requests.codes.ok and not reply.text.strip()
+    kind = SiteFailed if is_empty or reply.status_code >= requests.codes.server_error else WordPressError
+    return kind(f"{request} returned {reply.status_code}: {summarize_page(reply.text)}")
 
 
 @dataclass(frozen=True)
@@ -86,7 +99,7 @@ class WordPressClient:
         if reply.is_redirect and INSTALLER in reply.headers["Location"]:
             return False
         if reply.status_code != requests.codes.ok:
-            raise WordPressError(f"GET /wp-login.php returned {reply.status_code}: {summarize_page(reply.text)}")
+            raise create_error("GET /wp-login.php", reply)
         return True
 
     def install(self, title: str, user: str, password: str, email: str) -> None:
@@ -103,7 +116,7 @@ class WordPressClient:
         }
         reply = self.request("POST", f"{INSTALLER}?step=2", data=form, timeout_s=INSTALL_TIMEOUT_S)
         if reply.status_code != requests.codes.ok or not self.installed():
-            raise WordPressError(f"the installer returned {reply.status_code}: {summarize_page(reply.text)}")
+            raise create_error("the installer", reply)
 
     def log_in(self, user: str, password: str) -> None:
         """Submit the login form; raises WordPressError and RequestException."""
@@ -112,7 +125,7 @@ class WordPressClient:
         form = {"log": user, "pwd": password, "wp-submit": "Log In", "testcookie": "1"}
         reply = self.request("POST", "/wp-login.php", data=form)
         if not self.logged_in_cookies():
-            raise WordPressError(f"the login returned {reply.status_code}: {summarize_page(reply.text)}")
+            raise create_error("the login", reply)
 
     def logged_in_cookies(self) -> list[str]:
         """Names of the cookies that prove a login."""
@@ -128,16 +141,14 @@ class WordPressClient:
             # Valid for half a day; an editor's browser keeps it too.
             nonce = self.request("GET", "/wp-admin/admin-ajax.php?action=rest-nonce")
             if nonce.status_code != requests.codes.ok:
-                raise WordPressError(
-                    f"the request for a nonce returned {nonce.status_code}: {summarize_page(nonce.text)}"
-                )
+                raise create_error("the request for a nonce", nonce)
             self._nonce = nonce.text.strip()
         headers = {**arguments.pop("headers", {}), "X-WP-Nonce": self._nonce}
         # With a query parameter: paths below /wp-json work only with pretty permalinks.
         parameters = {"rest_route": f"/wp/v2/{path}", **arguments.pop("params", {})}
         reply = self.request(method, "/index.php", params=parameters, headers=headers, **arguments)
         if not reply.ok or reply.is_redirect or "json" not in reply.headers.get("Content-Type", ""):
-            raise WordPressError(f"{method} {path} returned {reply.status_code}: {summarize_page(reply.text)}")
+            raise create_error(f"{method} {path}", reply)
         return reply.json()
 
     def publish(self, title: str, content: str, timeout_s: float = TIMEOUT_S) -> Post:

@@ -27,6 +27,9 @@ WITHOUT_PROMISE = {
     "The site sends e-mail",
     "A post with a password opens for visitors",
     "An administrator who has passed Access uses the open paths",
+    "Nothing undeclared changes the site's replicas",
+    "Nothing undeclared changes the site's data",
+    "Nothing has run out",
 }
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)
