@@ -5,7 +5,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation and not plugins and not shop
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not emulation and not plugins and not shop and not incidents
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -16,11 +16,11 @@ export PATH := $(PATH):$(CURDIR)/$(VENV)/bin
 # As root, in a network namespace without other interfaces: then the programs that tests start reach nothing either.
 ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
-# What the lab needs of Debian, and then what only tests do: a browser, virtual machines, and PHP with a database.
+# What the lab needs of Debian, and then what only tests do: a browser, virtual machines, PHP with a database, and promtool.
 PACKAGES := $(shell cat lab/packages.txt) python3-venv chromium genisoimage qemu-system-x86 \
-	mariadb-server php-cli php-mbstring php-mysql php-xml
+	mariadb-server php-cli php-mbstring php-mysql php-xml prometheus
 
-.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner plugins shop sabotage quiet unit check bench setup lock clean
+.PHONY: help certify test drills ruler faults edits neighbours rebuild vm emulation owner plugins shop incidents sabotage quiet unit check bench setup lock clean
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -80,6 +80,9 @@ shop: setup ## the plugins in PLUGINS=FOLDER on the lab's ha; orders through two
 	$(if $(PLUGINS),,$(error name a folder as docs/plugins.md describes it: make shop PLUGINS=FOLDER))
 	$(RUN)/pytest tests/target/test_shop.py; code=$$?; $(RUN)/python -m lab down --delete; exit $$code
 
+incidents: setup ## the lab's site is broken in several ways: `status` must name each cause, and its commands repair it; 7 minutes
+	$(RUN)/pytest tests/target/test_incidents.py
+
 sabotage: setup ## mutation tests: misconfigure the lab on purpose, a scenario must fail each time; up to 90 minutes
 	$(CONTINUED) tests/sabotage -m sabotage --chaos lab --seed $(SEED)
 
@@ -102,13 +105,14 @@ bench: setup ## how long things take here, as a table; not a test. COLD=1: every
 
 setup: $(VENV)/.synced ## system packages and the Python environment
 
-# Debian starts mail and database servers with their packages; only the lab and the tests need them, and start their own.
+# Debian starts mail, database and metrics servers with their packages; only the lab and the tests need them, and start their own.
 $(VENV)/.synced: requirements.lock Makefile lab/packages.txt
 	@missing=$$(for p in $(PACKAGES); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \
 	if [ -n "$$missing" ]; then echo "installing" $$missing; \
 	$(SUDO) apt-get -qq update && DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get -qq -y --no-install-recommends install $$missing >/dev/null; fi; \
 	case $$missing in *dovecot*) $(SUDO) systemctl disable --now dovecot.service dovecot.socket 2>/dev/null || true;; esac; \
-	case $$missing in *mariadb-server*) $(SUDO) systemctl disable --now mariadb.service 2>/dev/null || true;; esac
+	case $$missing in *mariadb-server*) $(SUDO) systemctl disable --now mariadb.service 2>/dev/null || true;; esac; \
+	case $$missing in *prometheus*) $(SUDO) systemctl disable --now prometheus.service 2>/dev/null || true;; esac
 	@test -x $(RUN)/uv || { $(PYTHON) -m venv $(VENV) && $(RUN)/python -m pip -q install --require-hashes -r requirements.uv.lock; }
 	@VIRTUAL_ENV=$(CURDIR)/$(VENV) $(RUN)/uv pip install -q --require-hashes -r requirements.lock
 	@# The mirror compiles Kubernetes; Debian's own Go is too old for it, so a machine without one gets it from here.

@@ -1,7 +1,7 @@
 """Plans a drill: which machines each round hits, and whether the environment permits that. Changes nothing."""
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, cycle, islice
@@ -154,11 +154,11 @@ class DrillGap:
     line: str = ""
 
 
-def forecast_gaps(environment: Environment) -> list[DrillGap]:
-    """The core drills that the environment's file prevents, if drills are allowed; needs no target."""
+def forecast_gaps(environment: Environment, drills: Collection[Drill] = ()) -> list[DrillGap]:
+    """Those of `drills`, by default the core ones, that the file prevents if drills are allowed; needs no target."""
     roles, chaos = _assume_roles(environment), environment.chaos
     gaps = []
-    for drill in (drill for drill in DRILLS.values() if drill.core):
+    for drill in drills or [drill for drill in DRILLS.values() if drill.core]:
         try:
             faults = select_targets(drill, roles, 0)
         except TargetUnavailable as error:
@@ -168,7 +168,7 @@ def forecast_gaps(environment: Environment) -> list[DrillGap]:
             reason = f"it takes down {down} machine{'s' * (down > 1)} at once"
             gaps.append(DrillGap(drill.name, reason, f"machines_down_max = {down}"))
         budgets = drill.budgets(BudgetContext(Timers(), roles, list_targets([faults]), drill.hold_s))
-        down_s = max(budgets[service].during_fault_s for service in VISITORS if service in budgets)
+        down_s = max((budgets[service].during_fault_s for service in VISITORS if service in budgets), default=0)
         if down_s and down_s + INJECTION_S > chaos.stop_after_s:
             reason = f"the site is down for the {down_s:g} s that its fault lasts"
             gaps.append(DrillGap(drill.name, reason, f"stop_after_s = {down_s + INJECTION_S:g}"))
@@ -184,5 +184,7 @@ def _assume_roles(environment: Environment) -> RoleSnapshot:
         endpoint=first,
         holders={role: environment.with_role(role)[0].name for role in environment.virtual_addresses},
         announcer=first,
+        arbitrator=environment.with_role(Role.NDB_MANAGEMENT)[0].name,
+        etcd_leader=first,
         replicas=Counter(islice(cycle(workers), environment.wordpress.replicas)),
     )

@@ -13,6 +13,7 @@ ARGUMENTS = {
     "python -m chaos": "chaos",
     "python -m load": "load",
     "python -m certificate": "certificate",
+    "python -m nightly": "night",
     "python -m lab": "lab",
     "pytest": "certify",
 }

@@ -5,6 +5,7 @@ Names of sizes end in their unit. Checks of one value are here; checks across va
 
 import logging
 import re
+from datetime import time
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Annotated, Any, Literal, Self
@@ -24,6 +25,7 @@ from pydantic import (
 )
 
 from common.formats import FORMAT
+from environments import hours
 from environments.roles import Role
 from environments.secret import SecretRef
 
@@ -722,6 +724,46 @@ class Chaos(Section):
     ] = {}
 
 
+class Nightly(Section):
+    """What `haproof night` does, and whom it tells. Times are those of the computer that runs it."""
+
+    at: Annotated[str, Field(pattern=rf"^{hours.TIME}$", description="when each night starts", examples=["04:15"])] = (
+        "03:00"
+    )
+    drill_hours: Annotated[
+        str | None,
+        Field(
+            pattern=hours.PATTERN,
+            description="when a night may run a drill, after the days if not every day; no drills if absent",
+            examples=["sat,sun 02:00-05:00"],
+        ),
+    ] = None
+    notify: Annotated[
+        dict[Name, SecretRef],
+        Field(description="Apprise URLs of receivers, by names of your choice", examples=[{"mail": "env:NOTIFY_URL"}]),
+    ] = {}
+    heartbeat: Annotated[
+        SecretRef | None, Field(description="URL that each finished night requests", examples=["env:HEARTBEAT_URL"])
+    ] = None
+    metrics_file: Annotated[
+        str | None,
+        Field(
+            pattern=r"^[/~].*\.prom$",
+            description="file for the text collector of node_exporter",
+            examples=["/var/lib/prometheus/node-exporter/haproof.prom"],
+        ),
+    ] = None
+    keep_days: Annotated[
+        int, Field(ge=1, le=3650, description="days for which all results of nights are kept", examples=[30])
+    ] = 14
+
+    @model_validator(mode="after")
+    def _starts_within_its_hours(self) -> Self:
+        if self.drill_hours and not hours.Hours.parse(self.drill_hours).includes(time.fromisoformat(self.at)):
+            raise ValueError(f"nights start at {self.at}, outside drill_hours; expected `at` within them")
+        return self
+
+
 class Visit(StrEnum):
     """A visitor's journey; the last three need a login. `page` is one page without its images, scripts and styles."""
 
@@ -808,6 +850,7 @@ class Environment(Section):
     helm: Annotated[Helm | None, Field(description="if absent, Helm is not installed")] = None
     edge: Annotated[Edge | None, Field(description="if absent, the site is only at its virtual address")] = None
     chaos: Annotated[Chaos, Field(description="limits of drills")] = Chaos()
+    nightly: Annotated[Nightly, Field(description="nightly tests and their messages")] = Nightly()
     load: Annotated[Load, Field(description="traffic of load tests")] = Load()
 
     @field_validator("machines")

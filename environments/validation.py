@@ -286,8 +286,13 @@ def secret_references(value: Any, key: str = "") -> Iterator[tuple[str, SecretRe
 
 
 def check_secrets(environment: Environment) -> Iterator[InvalidSetting]:
-    """Secrets that cannot be read now, or are too short. `backup.variables` may also have short names and regions."""
+    """Secrets that cannot be read now, or are too short. `backup.variables` may also have short names and regions.
+
+    Only nights need the secrets of [nightly], and report them: other commands work without.
+    """
     for where, secret in secret_references(environment):
+        if where.startswith("nightly."):
+            continue
         try:
             if len(secret.reveal()) < SECRET_LENGTH_MIN and not where.startswith("backup.variables."):
                 yield InvalidSetting(

@@ -14,8 +14,10 @@ GROUPS = {
     "chaos": "Run drills, and evaluate their records.",
     "load": "Run load tests, and find the site's capacity.",
     "certificate": "Verify a certificate, and compare runs.",
+    "night": "Test every night, and tell the owner what has changed.",
     "lab": "Manage the embedded lab.",
 }
+PACKAGES = {"night": "nightly"}  # of the groups that are not named like theirs
 TO_PYTEST = {"allow_extra_args": True, "ignore_unknown_options": True}
 
 
@@ -25,7 +27,8 @@ class LazyGroups(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As in click."""
         if args[0] in GROUPS:
-            self.commands[args[0]] = typer.main.get_group(importlib.import_module(f"{args[0]}.__main__").app)
+            module = importlib.import_module(f"{PACKAGES.get(args[0], args[0])}.__main__")
+            self.commands[args[0]] = typer.main.get_group(module.app)
             self.commands[args[0]].name = args[0]
         return super().resolve_command(ctx, args)
 

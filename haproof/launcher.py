@@ -27,8 +27,8 @@ def main() -> None:
 
 
 def find_own_command(script: Path) -> str:
-    """What a user types to start `script` again."""
+    """What a user types to start `script` again; for a child of the command, what started that."""
     if script.name == "__main__.py":
-        return shlex.join([sys.executable, "-m", "haproof"])
+        return os.environ.get("HAPROOF_COMMAND") or shlex.join([sys.executable, "-m", "haproof"])
     on_path = shutil.which(script.name)
     return shlex.quote(script.name if on_path and script.samefile(on_path) else str(script.absolute()))

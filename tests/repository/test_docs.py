@@ -21,6 +21,7 @@ import typer
 from chaos.drills import DRILLS
 from environments.load import find_environment
 from environments.validation import matches_host
+from haproof.commands import GROUPS, PACKAGES
 from haproof.commands import app as haproof_app
 from lab.pve import role
 from tests.support import commands as commands_page
@@ -118,8 +119,9 @@ def test_documented_commands_of_haproof_exist() -> None:
     errors = []
     for page, command in list_commands("haproof"):
         name, *rest = command.arguments or ("--help",)
-        if name in MODULES:
-            errors += [f"{page}: {e}" for e in find_errors(DocumentedCommand(name, tuple(rest)), load_cli(name))]
+        if name in GROUPS:
+            cli = load_cli(PACKAGES.get(name, name))
+            errors += [f"{page}: {error}" for error in find_errors(DocumentedCommand(name, tuple(rest)), cli)]
         elif name not in ("certify", "check", "target", "lock"):  # pytest's options; lines in descriptions of VMs
             errors += [f"{page}: {error}" for error in find_errors(command, typer.main.get_command(haproof_app))]
     assert errors == []

@@ -25,7 +25,18 @@ SCENARIOS = list_scenarios(FEATURES)
 STEPS = [step for scenario in SCENARIOS for step in scenario.steps]
 PROMISES = read(FEATURES / "promises.toml")
 IDS = [*(f"P{number}" for number in range(1, 14)), *(f"M{number}" for number in range(1, 5))]
-PACKAGES = ("common", "environments", "provisioning", "steps", "chaos", "load", "certificate", "lab", "haproof")
+PACKAGES = (
+    "common",
+    "environments",
+    "provisioning",
+    "steps",
+    "chaos",
+    "load",
+    "certificate",
+    "lab",
+    "nightly",
+    "haproof",
+)
 # Modules that may sleep: `poll` itself, and the load generator, which sends requests at exact times.
 MAY_SLEEP = ("common/poll.py", "load/workers/generator.py", "load/workers/precise_timer.py")
 RULES: list[tuple[Rule, Sequence[str]]] = [

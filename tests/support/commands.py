@@ -12,7 +12,7 @@ import typer
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/commands.md"
-MODULES = ("haproof.commands", "provisioning", "provisioning.removal", "chaos", "load", "certificate", "lab")
+MODULES = ("haproof.commands", "provisioning", "provisioning.removal", "chaos", "load", "certificate", "nightly", "lab")
 INTRODUCTION = """\
 # Commands
 
@@ -20,7 +20,7 @@ Every command explains itself with `--help`. This page is made from these texts 
 `make help` lists the targets of the Makefile.
 
 `haproof chaos`, `load`, `certificate` and `lab` have the subcommands and options of `python -m chaos` and so on, which
-work in a checkout. There, `python -m haproof` is `haproof`.
+work in a checkout; `haproof night` is `python -m nightly`. There, `python -m haproof` is `haproof`.
 """
 
 

@@ -1,0 +1,1 @@
+"""Tests a target every night, and tells its owner what has changed."""

@@ -1,0 +1,65 @@
+"""Sends messages through Apprise, and calls the heartbeat. Their addresses are secrets, so errors name only keys."""
+
+import logging
+from collections.abc import Iterator, Mapping
+
+import apprise
+import requests
+
+from environments.secret import SecretMissing, SecretRef
+from nightly.memory import Memory, Message
+
+TIMEOUT_S = 15
+OUTBOX_MAX = 100  # messages; more than three months of nights
+
+
+def create_receiver(address: SecretRef) -> apprise.Apprise:
+    """Raises SecretMissing, also if Apprise does not understand the address."""
+    logging.getLogger("apprise").disabled = True  # its warnings quote addresses
+    receiver = apprise.Apprise(asset=apprise.AppriseAsset(app_id="haproof", app_desc="haproof", async_mode=False))
+    if not receiver.add(address.reveal()):
+        raise SecretMissing(f"{address} is no URL that Apprise knows; see docs/nights.md")
+    return receiver
+
+
+def send(address: SecretRef, message: Message) -> str:
+    """Why a message was not delivered; empty if it was."""
+    try:
+        receiver = create_receiver(address)
+    except SecretMissing as error:
+        return str(error)
+    is_sent = receiver.notify(message.body, message.title, body_format=apprise.NotifyFormat.TEXT)
+    return "" if is_sent else f"the receiver in {address} does not respond, or refuses the message"
+
+
+def queue(memory: Memory, message: Message, receivers: Mapping[str, SecretRef]) -> None:
+    """Put a message into the outbox, for all receivers."""
+    memory.outbox = [*memory.outbox, message.model_copy(update={"waiting": list(receivers)})][-OUTBOX_MAX:]
+
+
+def deliver(memory: Memory, receivers: Mapping[str, SecretRef]) -> list[str]:
+    """Send the outbox; returns an error for each receiver whose messages stay in it.
+
+    Each receiver gets its messages in their order, so a repair never arrives before its failure.
+    """
+    errors = []
+    for name, address in receivers.items():
+        for message in (message for message in memory.outbox if name in message.waiting):
+            if why := send(address, message):
+                errors.append(f"nightly.notify.{name}: {why}; the message is kept for the next try")
+                break
+            message.waiting.remove(name)
+    memory.outbox = [message for message in memory.outbox if receivers.keys() & message.waiting]
+    return errors
+
+
+def call_heartbeat(address: SecretRef | None) -> Iterator[str]:
+    """Request the address; yields an error if that fails."""
+    try:
+        if address:
+            requests.get(address.reveal(), timeout=TIMEOUT_S).raise_for_status()
+    except SecretMissing as error:
+        yield f"nightly.heartbeat: {error}"
+    except requests.RequestException as error:
+        status = "" if error.response is None else f" {error.response.status_code}"
+        yield f"nightly.heartbeat: the address in {address} fails ({type(error).__name__}{status})"

@@ -1,0 +1,120 @@
+"""One night from start to end: the check, the restore test and the drill that are due, messages, metrics, clean-up."""
+
+import shlex
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+
+from certificate.history.archive import Archive
+from certificate.output.evidence import Evidence
+from certificate.output.redaction import Redactor
+from certificate.record import Record
+from common.command import spell
+from common.verdict import Finding, Verdict
+from environments.model import Environment
+from environments.permission import explain_denial
+from nightly import delivery, metrics, rotation
+from nightly.memory import Problem, Severity, open_memory
+from nightly.problems import CHECK, DRILL, Results, compare, write_message
+from nightly.runs import OUT, Commands
+from nightly.thinning import thin_out
+
+DRILLS_TRIED_MAX = 5  # in one night, until the target supports one
+
+
+@dataclass(frozen=True)
+class Summary:
+    """The `problems` that are open after a night, and `errors` of its own, such as a message that was not delivered."""
+
+    problems: dict[str, Problem]
+    errors: list[str]
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a problem is more than a warning."""
+        return any(problem.severity is not Severity.WARNING for problem in self.problems.values())
+
+
+@dataclass
+class Night:
+    """`chaos` is the name on the command line that permits drills. `read_clock` returns the local time."""
+
+    environment: Environment
+    commands: Commands
+    chaos: str = ""
+    read_clock: Callable[[], datetime] = lambda: datetime.now().astimezone()
+    _errors: list[str] = field(default_factory=list, init=False)
+
+    def run(self) -> Summary:
+        """Test, tell and clean up; raises NightError and OSError."""
+        settings, results = self.environment.nightly, Results(self.read_clock())
+        with open_memory(self.environment) as memory:
+            before, tried = dict(memory.problems), dict(memory.tried)
+        record = self._check(results, before)
+        try:
+            self._drill(results, before, tried)
+        except OSError as error:
+            self._errors.append(f"no drill ran: {error}")
+        hide = Redactor.of(self.environment).text
+        for problem in results.wrong.values():
+            problem.text = hide(problem.text)
+        is_worse = any(one.severity is not Severity.WARNING for one in compare(before, results).new.values())
+        notes = [hide(self.commands.status()) if is_worse else ""]
+        if record:
+            folder = Evidence.of(OUT, self.environment.name, record.began).folder
+            notes.append(f"The certificate: {folder.resolve()}/certificate.html")
+        # Saved before anything is sent: a night that is killed afterwards loses no message.
+        with open_memory(self.environment) as memory:
+            changes = compare(memory.problems, results)
+            memory.problems, memory.tried = changes.open, tried
+            if message := write_message(self.environment.name, changes, results.now, notes):
+                delivery.queue(memory, message, settings.notify)
+        with open_memory(self.environment) as memory:
+            self._errors += delivery.deliver(memory, settings.notify)
+        try:
+            if settings.metrics_file:
+                registry = metrics.collect(self.environment.name, memory, record, results.now, self.read_clock())
+                metrics.write(Path(settings.metrics_file).expanduser(), registry)
+        except OSError as error:
+            self._errors.append(f"nightly.metrics_file cannot be written: {error}")
+        self._errors += thin_out(self.commands.folder, results.now, settings.keep_days)
+        self._errors += delivery.call_heartbeat(settings.heartbeat)
+        return Summary(changes.open, self._errors)
+
+    def _check(self, results: Results, before: dict[str, Problem]) -> Record | None:
+        try:
+            with Archive.of_user() as archive:
+                is_due = rotation.is_restore_due(self.environment, archive, results.now)
+        except OSError as error:
+            self._errors.append(f"no restore test ran: {error}")
+            is_due = False
+        # A test that a later certification has passed is open here until a night has seen it pass.
+        outcome = self.commands.check(restore_test=is_due or rotation.RESTORE_TEST in before)
+        if isinstance(outcome, Finding):
+            results.add(CHECK, outcome)
+            return None
+        results.add_record(outcome, before)
+        return outcome
+
+    def _drill(self, results: Results, before: dict[str, Problem], tried: dict[str, datetime]) -> None:
+        """Run the drill that is due, unless the check has found a fault; updates `tried`. Raises OSError."""
+        environment = self.environment
+        is_well = all(problem.severity is Severity.WARNING for problem in results.wrong.values())
+        with Archive.of_user() as archive:
+            last = rotation.read_drill_results(environment, archive)
+        for name, result in last.items():  # the owner may have repeated a drill that failed
+            problem = before.get(f"{DRILL}{name}")
+            if problem and result.verdict is Verdict.PROVEN and result.began > problem.since:
+                results.well.add(f"{DRILL}{name}")
+        if not is_well or explain_denial(environment, self.chaos):
+            return
+        times = tried | {name: max(one.began, tried.get(name, one.began)) for name, one in last.items()}
+        for drill in rotation.list_due_drills(environment, times, self.read_clock())[:DRILLS_TRIED_MAX]:
+            tried[drill.name], finding = self.read_clock(), self.commands.drill(drill.name)
+            if finding.verdict is not Verdict.NOT_TESTED:
+                words = ["run", drill.name, "--env", self.commands.env, "--chaos", environment.name]
+                repeat = f"After a repair: {spell('python -m chaos')} {shlex.join(words)}"
+                results.well.discard(f"{DRILL}{drill.name}")
+                results.add(f"{DRILL}{drill.name}", Finding(finding.verdict, f"{finding.reason}\n{repeat}"))
+                return

@@ -1,0 +1,52 @@
+"""Which of the tests that do not run every night are due."""
+
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+
+from certificate.history.archive import Archive
+from certificate.promises import list_scenarios
+from certificate.record import EarlierResult
+from chaos.drills import DRILLS, Drill
+from chaos.planning import forecast_gaps
+from common.verdict import Verdict
+from environments.hours import Hours
+from environments.model import Environment
+from steps.forecast import FEATURES
+
+RESTORE_TEST = "One new machine opens the site from its newest backup"
+RESTORE_EVERY = timedelta(days=6, hours=12)  # a week, although the last test began later in its night
+ROUND_S = 300  # beyond its fault, a round of a drill needs a baseline and a recovery
+NEVER = datetime.min.replace(tzinfo=UTC)
+
+
+def is_restore_due(environment: Environment, archive: Archive, now: datetime) -> bool:
+    """Once a week; after a failure every night, so that its repair is noticed."""
+    last = archive.get_last_result(environment.name, RESTORE_TEST)
+    is_recent = last and last.verdict is Verdict.PROVEN and now - last.began < RESTORE_EVERY
+    return bool(environment.backup) and not is_recent
+
+
+def read_drill_results(environment: Environment, archive: Archive) -> dict[str, EarlierResult]:
+    """The last result of each drill that was ever tested, by a night, a certification or `chaos run`."""
+    scenarios = list_scenarios(FEATURES)
+    results = {}
+    for drill in DRILLS.values():
+        names = [one.name for one in scenarios if any(step.name == drill.description for step in one.steps)]
+        runs = [archive.get_last_result(environment.name, name) for name in (drill.description, *names)]
+        if last := max(filter(None, runs), key=lambda run: run.began, default=None):
+            results[drill.name] = last
+    return results
+
+
+def list_due_drills(environment: Environment, last_run: Mapping[str, datetime], now: datetime) -> list[Drill]:
+    """The drills that the file permits and that end within its hours; first the one that ran longest ago."""
+    declared = environment.nightly.drill_hours
+    left = Hours.parse(declared).compute_time_left(now) if declared else timedelta()
+    prevented = {gap.drill for gap in forecast_gaps(environment, DRILLS.values())}
+    fitting = [
+        drill
+        for drill in DRILLS.values()
+        if drill.name not in prevented
+        and (drill.rounds or len(environment.machines)) * (drill.hold_s + ROUND_S) <= left.total_seconds()
+    ]
+    return sorted(fitting, key=lambda drill: (last_run.get(drill.name, NEVER), not drill.core))

@@ -1,0 +1,71 @@
+"""Starts the commands of a night, each in a process of its own, and reads what they leave."""
+
+import json
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from certificate.output.page import VERDICT
+from certificate.record import CertificateUnreadable, Record
+from common.verdict import Finding, Verdict
+
+OUT = Path("out/nights")
+# Then `timeout` interrupts a command as Ctrl-C does, which heals faults and writes a certificate.
+TIMEOUT, KILL_AFTER = "3h", "10m"
+LINES_QUOTED = 4
+
+
+@dataclass(frozen=True)
+class Commands:
+    """The commands of `haproof` for the environment `name`, which is `env` on the command line."""
+
+    env: str
+    name: str
+    haproof: Sequence[str] = (sys.executable, "-m", "haproof")
+
+    @property
+    def folder(self) -> Path:
+        """Where they write their results."""
+        return OUT / self.name
+
+    def check(self, *, restore_test: bool) -> Record | Finding:
+        """The certificate of `haproof check`, or why there is none."""
+        more = ("--restore-test", "-m", "acceptance or restore_test") if restore_test else ()
+        folder, said = self._run("check", "-q", "--tb=no", *more)
+        try:
+            return Record.read(folder) if folder else Finding(Verdict.INCONCLUSIVE, said)
+        except CertificateUnreadable:
+            return Finding(Verdict.INCONCLUSIVE, said)
+
+    def drill(self, name: str) -> Finding:
+        """The result of `haproof chaos run`."""
+        folder, said = self._run("chaos", "run", name, f"--chaos={self.name}")
+        if folder and (folder / VERDICT).exists():
+            result = json.loads((folder / VERDICT).read_text())
+            return Finding(Verdict(result["verdict"]), f"{result['reason']}\nIts record: {folder.resolve()}")
+        return Finding(Verdict.NOT_TESTED if "not tested: " in said else Verdict.INCONCLUSIVE, said)
+
+    def status(self) -> str:
+        """What `haproof status` says, with its commands; empty if the site is healthy."""
+        command = [*self.haproof, "status", f"--env={self.env}", "--json"]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        if not done.returncode or not done.stdout.startswith("{"):
+            return ""
+        answer = json.loads(done.stdout)
+        return "\n".join([answer["sentence"], *answer["evidence"], *(f"    {line}" for line in answer["commands"])])
+
+    def _run(self, *arguments: str) -> tuple[Path | None, str]:
+        """Passes the output on. Returns the folder that the command has created, and its last errors."""
+        before = set(self.folder.glob("[0-9]*"))
+        limit = ("timeout", "--foreground", "--signal=INT", f"--kill-after={KILL_AFTER}", TIMEOUT)
+        command = [*limit, *self.haproof, *arguments, f"--env={self.env}", f"--out={OUT}"]
+        last: deque[str] = deque(maxlen=LINES_QUOTED)
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace") as process:
+            for line in process.stderr or ():
+                sys.stderr.write(line)
+                last.extend(filter(None, [line.strip()]))
+        said = " ".join(last) or f"it ended with exit code {process.returncode}, and without a result"
+        return max(set(self.folder.glob("[0-9]*")) - before, default=None), said

@@ -1,0 +1,95 @@
+"""What a night runs besides the check, and what it keeps."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from certificate.history.archive import Archive
+from chaos.drills import DRILLS
+from common.verdict import Finding, Verdict
+from environments.hours import Hours
+from environments.load import EnvironmentInvalid, load_environment
+from environments.model import Chaos
+from nightly.rotation import RESTORE_TEST, list_due_drills
+from nightly.thinning import thin_out
+from tests.sabotage.features import SCENARIOS
+
+PASSED, FAILED = Finding(Verdict.PROVEN), Finding(Verdict.REFUTED, "down for 90 s")
+
+
+def test_restore_test_runs_weekly_and_after_a_failure_each_night(nights):
+    assert [name for name, tags in SCENARIOS.items() if "restore_test" in tags] == [RESTORE_TEST]
+    for finding in (PASSED, *[None] * 6, FAILED, PASSED, None):
+        nights.run({RESTORE_TEST: finding or Finding(Verdict.NOT_TESTED)})
+    assert [night for night, has_run in enumerate(nights.restore_tests) if has_run] == [0, 7, 8]
+
+
+def test_drill_that_was_tested_longest_ago_runs(nights):
+    with Archive.of_user() as archive:
+        for drill in DRILLS.values():
+            days = {"sql-power": 30, "worker-power": 20}.get(drill.name, 1)
+            archive.store_verdicts("lab", nights.now - timedelta(days=days), {drill.description: Verdict.PROVEN})
+    for _ in range(2):
+        nights.run(chaos="lab")
+    assert nights.drills == ["sql-power", "worker-power"]
+
+
+def test_no_drill_runs_without_permission_outside_its_hours_or_on_a_broken_target(nights):
+    nights.run()
+    nights.run(chaos="other")
+    nights.run({"A scenario": FAILED}, chaos="lab")
+    nights.now += timedelta(hours=1, minutes=58)  # it would not end in time
+    nights.run(chaos="lab")
+    assert nights.drills == []
+
+
+def test_drills_that_the_file_prevents_are_left_out(nights):
+    environment = nights.environment.model_copy(update={"chaos": Chaos(allowed=True)})
+    names = {drill.name for drill in list_due_drills(environment, {}, nights.now)}
+    assert ("worker-power" in names, "everything-off" in names) == (True, False)
+    assert len(list_due_drills(nights.environment, {}, nights.now)) > len(DRILLS) * 0.8
+
+
+def test_failed_drill_is_open_until_it_passes_again(nights, webhook):
+    nights.drill_finding = FAILED
+    nights.run(chaos="lab")
+    assert nights.run().has_failed
+    with Archive.of_user() as archive:
+        archive.store_verdicts("lab", nights.now, {DRILLS[nights.drills[0]].description: Verdict.PROVEN})
+    assert not nights.run().has_failed
+    failure, repair = (message["message"] for message in webhook.messages)
+    assert f"down for 90 s\nAfter a repair: python -m chaos run {nights.drills[0]} --env site.toml" in failure
+    assert f"Repaired: the drill {nights.drills[0]}" in repair
+
+
+@pytest.mark.parametrize(
+    ("hours", "now", "left_min"),
+    [
+        ("02:00-05:00", "2026-12-14 03:00", 120),
+        ("02:00-05:00", "2026-12-14 05:00", 0),
+        ("sat,sun 02:00-05:00", "2026-12-14 03:00", 0),
+        ("sun 23:00-04:00", "2026-12-14 03:00", 60),
+        ("sun 23:00-04:00", "2026-12-13 03:00", 0),
+        ("sun 23:00-04:00", "2026-12-13 23:30", 270),
+        ("fri..mon 02:00-05:00", "2026-12-14 02:00", 180),
+    ],
+)
+def test_hours(hours, now, left_min):
+    assert Hours.parse(hours).compute_time_left(datetime.fromisoformat(now)) == timedelta(minutes=left_min)
+
+
+def test_night_that_starts_outside_its_hours_is_refused(site_file):
+    site_file.write_text(f'{site_file.read_text()}at = "06:00"\n')
+    with pytest.raises(EnvironmentInvalid, match="nightly: nights start at 06:00, outside drill_hours"):
+        load_environment(site_file)
+
+
+def test_results_stay_bounded_and_other_files_stay(tmp_path):
+    (tmp_path / "notes").mkdir()
+    for days in range(800):
+        now = datetime(2026, 1, 1, 3, tzinfo=UTC) + timedelta(days=days)
+        for suffix in ("", f"-drill-{days % 20}"):
+            (tmp_path / f"{now:%Y%m%dT%H%M%SZ}{suffix}").mkdir()
+        assert list(thin_out(tmp_path, now, 14)) == []
+    names = [path.name for path in tmp_path.iterdir()]
+    assert ("notes" in names, sum("-drill" in name for name in names), len(names)) == (True, 20, 1 + 20 + 15 + 10)
