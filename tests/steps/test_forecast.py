@@ -118,7 +118,9 @@ def test_scenarios_that_need_the_option_are_those_that_a_run_stops(complete, nam
         node = SimpleNamespace(iter_markers=[SimpleNamespace(name=tag) for tag in get_tags(scenario)].copy)
         request = SimpleNamespace(node=node, getfixturevalue=fixtures.get)
         try:
-            drills.permission.__wrapped__(request, SimpleNamespace(option=SimpleNamespace(chaos=named)))
+            drills.permission.__wrapped__(
+                request, SimpleNamespace(option=SimpleNamespace(chaos=named, restore_test=False))
+            )
         except NotTested:
             stopped.add(scenario.name)
     (obstacle,) = forecast_run(environment, named).obstacles
