@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import urldefrag, urljoin
 
 from kubernetes.client.exceptions import ApiException
+from requests.utils import requote_uri
 from websocket import WebSocketException
 
 from chaos.faults.selection import RoleSnapshot
@@ -421,7 +422,7 @@ def _check_front_page(site: str, get: Callable[[str], tuple[int, str, bytes]], p
             return NO_TABLES
         if not (location and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST):
             return NO_TUNNEL if status == TUNNEL_LOST else explain_incomplete_page(status, body) or HEALTHY_STATE
-        url = urldefrag(urljoin(f"{site}{path}", location)).url
+        url = requote_uri(urldefrag(urljoin(f"{site}{path}", location)).url)
         if not url.startswith(f"{site}/"):
             return HEALTHY_STATE
         path = url.removeprefix(site)

@@ -83,7 +83,7 @@ def _describe_nights(schedule: Schedule) -> Iterator[str]:
     drills = f"with a drill within {settings.drill_hours}" if schedule.chaos else "without drills (--chaos allows them)"
     yield f"Nights start at {settings.at}, {drills}."
     if not settings.notify:
-        yield "Nobody is told of a failure: add a receiver to nightly.notify."
+        yield "Failures send no message yet: add a receiver to nightly.notify."
     if schedule.for_user:
         yield "They run while you are logged out only after: loginctl enable-linger"
 
@@ -124,7 +124,7 @@ def rules() -> None:
 
 
 def _load(env: str) -> Environment:
-    """Without a look at secrets: if one is missing, the check says so, and the owner is told."""
+    """Without a look at secrets: if one is missing, the check says so, and a message goes out."""
     path = find_environment(env)
     return validate_settings(read_settings(path), path)
 

@@ -68,7 +68,7 @@ def open_memory(environment: Environment) -> Iterator[Memory]:
             memory = Memory.model_validate_json(file.read_bytes()) if file.exists() else Memory()
         except ValidationError as error:
             why = error.errors()[0]["msg"]
-            raise NightError(f"{file} cannot be read: {why}; without it, open problems are told again") from error
+            raise NightError(f"{file} cannot be read: {why}; without it, open problems are reported again") from error
         yield memory
         with file.with_suffix(".new").open("w", encoding="utf-8") as new:
             new.write(memory.model_dump_json(indent=1))

@@ -31,9 +31,11 @@ def warn_of_shortage(usage: Usage, now: datetime, earlier: Sequence[Point] = ())
     recent = [point for point in earlier if now - point[0] <= WINDOW]
     end = forecast_end(usage, now, recent)
     is_trend = len(recent) + 1 >= POINTS_MIN and now - recent[0][0] >= SPAN_MIN
-    if usage.share >= usage.limit or (usage.share < HIGH and not (is_trend and end and end - now <= NOTICE)):
-        return None  # what has run out fails its scenario
-    if end:
+    if usage.share < HIGH and not (is_trend and end and end - now <= NOTICE):
+        return None
+    if usage.share >= usage.limit:
+        outlook = "has run out"
+    elif end:
         outlook = f"at the present growth it is full on {end:%Y-%m-%d}"
     else:
         outlook = f"it has not grown since {recent[0][0]:%Y-%m-%d}" if recent else "the next run shows its growth"

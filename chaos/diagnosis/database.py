@@ -17,7 +17,7 @@ from provisioning.target import manual
 
 READ_ONLY_MODE, ACCOUNT_LOCKED = 1836, 3118  # errors that PyMySQL has no name for
 NAMED_MAX, KILLED_MAX = 3, 20
-LONG_S = 2  # a statement or an idle client that is older does not belong to a usual page
+LONG_S = 30  # a client that has had a lock for less may be a backup, for which editors just wait
 # In one connection: MySQL keeps only one free for root. Each row starts with its kind.
 QUERIES = """
 SELECT 'client', id, user, SUBSTRING_INDEX(host, ':', 1), command, time, IFNULL(state, ''),
@@ -168,9 +168,11 @@ class DatabaseError:
         """MySQL does not say who holds a lock. If one client is old and waits for none, it is that one."""
         if self.probe.error and not self.probe.number:
             return cause
-        old = [client for client in self.server.clients if client.time_s >= LONG_S and "lock" not in client.doing]
-        commands = self._kill(old) if len(old) == 1 and self.probe.number else ()
-        return replace(cause, commands=commands, evidence=tuple(_describe_clients(old or list(self.server.clients))))
+        clients = list(self.server.clients)
+        old = [client for client in clients if client.time_s >= LONG_S and "lock" not in client.doing]
+        is_stuck = bool(self.probe.number and old)
+        commands = self._kill(old) if is_stuck and len(old) == 1 else ()
+        return replace(cause, commands=commands, certain=is_stuck, evidence=tuple(_describe_clients(old or clients)))
 
     def _restore(self, cause: Cause) -> Cause:
         return replace(cause, what=f"{cause.what}; {RECOVERY} says how to restore it")

@@ -3,7 +3,7 @@
  * `… ROOT HOST` does what saving a post and an upload needs, as the site's user and with its settings.
  *
  * It prints each stage before it starts, so that the last one names what hangs. Rows are written in a transaction that
- * is rolled back, and no plugin is loaded: nothing stays on the site, and nobody is notified.
+ * is rolled back, and no plugin is loaded: nothing stays on the site, and no notification goes out.
  */
 
 const POST_BYTES = 200000; // a long post: a short one may still fit into a database that is full
@@ -50,6 +50,7 @@ function write_file(string $folder, string $base = ''): void
 }
 
 [, $root, $_SERVER['HTTP_HOST']] = $argv;
+$_SERVER = ['REQUEST_METHOD' => 'POST', 'REQUEST_URI' => '/wp-admin/post.php'] + $_SERVER; // no page cache answers this
 $is_reported = false;
 ini_set('default_socket_timeout', '2');
 ob_start();

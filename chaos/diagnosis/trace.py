@@ -13,7 +13,7 @@ from chaos.diagnosis.application import explain_code, explain_files
 from chaos.diagnosis.database import DatabaseError, Server, read_server
 from chaos.diagnosis.network import explain_network, read_node
 from chaos.diagnosis.quotes import select_errors, shorten
-from chaos.diagnosis.replicas import NO_PAGE, Replica, Stage, read_replicas
+from chaos.diagnosis.replicas import Replica, Stage, read_replicas
 from chaos.record.history import NO_RESPONSE
 from chaos.state import FEW_ARP_ROUNDS, HEALTHY_STATE, MALFORMED_ERRORS, UNREACHABLE_ERRORS, TargetState, list_items
 from common import background
@@ -75,14 +75,14 @@ class Tracer:
         if drift.result():
             what = "Kubernetes' objects differ from the environment file"
             pages.insert(0, Cause(what, spell_build(self.env), evidence=drift.result()))
-        writes = [cause for replica in running if (cause := self._explain_write(replica))]
+        writes = {replica: cause for replica in running if (cause := self._explain_write(replica))}
         logs = [
             f"log of {one.name}: {line}" for one in replicas if not one.is_running for line in select_errors(one.log)
         ]
         return Trace(
-            describe_editors(running),
+            describe_editors(running, writes),
             tuple(pages),
-            tuple(writes),
+            tuple(writes.values()),
             (*logs, *chain.from_iterable(events.result().values())),
         )
 
@@ -120,6 +120,8 @@ class Tracer:
             return self._explain_database(replica)
         if replica.administration:
             return explain_code(self._environment, replica, f"{replica.administration} in its administration")
+        if replica.probe.stage is Stage.CODE:
+            return Cause(f"the test of writes did not start: {shorten(replica.probe.error)}", (), certain=False)
         return None
 
     @cached_property
@@ -176,11 +178,10 @@ class Tracer:
         return list(lines.values())[-EVENTS_MAX:]
 
 
-def describe_editors(replicas: Sequence[Replica]) -> str:
-    """The state of editors at running replicas, in a few words; HEALTHY_STATE if they could write at each."""
-    failing = [one for one in replicas if one.probe.error or one.administration not in ("", NO_PAGE)]
-    if failing:
-        return "cannot write" + ("" if len(failing) == len(replicas) else f" on {', '.join(o.node for o in failing)}")
-    if replicas and all(one.probe.stage is Stage.DONE and not one.administration for one in replicas):
+def describe_editors(replicas: Sequence[Replica], causes: Mapping[Replica, Cause]) -> str:
+    """The state of editors at running replicas, in a few words; `causes` say why they could not write at some."""
+    if nodes := [replica.node for replica, cause in causes.items() if cause.certain]:
+        return "cannot write" + ("" if len(nodes) == len(replicas) else f" on {', '.join(nodes)}")
+    if replicas and not causes and all(replica.probe.stage is Stage.DONE for replica in replicas):
         return HEALTHY_STATE
     return f"{NO_RESPONSE}{'nothing in time' if replicas else 'no replica'}"

@@ -11,8 +11,11 @@ SELECT 'now', variable_name, variable_value FROM performance_schema.global_varia
     JOIN performance_schema.variables_info USING (variable_name) WHERE variable_source IN ('DYNAMIC', 'PERSISTED')
     UNION ALL SELECT 'persisted', variable_name, variable_value FROM performance_schema.persisted_variables;
 """
-# Prints the value that each setting has by the file alone.
-READ_CONFIGURED = "mysqld --defaults-file=/etc/mysql/haproof.cnf --persisted-globals-load=OFF --verbose --help"
+# Prints the value that each setting has by the file alone; on a target that was built by other means, by MySQL's own.
+READ_CONFIGURED = (
+    "mysqld $(find /etc/mysql -name haproof.cnf -printf --defaults-file=%p) "
+    "--persisted-globals-load=OFF --verbose --help"
+)
 SPELLINGS = {"true": "on", "false": "off", "(no default value)": ""}
 
 

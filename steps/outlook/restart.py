@@ -62,13 +62,13 @@ class DryRun:
     says: str = ""
 
 
+# Not keepalived: in Debian 12, its --config-test ends with SIGTERM even for a file that works.
 DRY_RUNS: Mapping[str, DryRun] = {
     # kubelet has no such option. It takes its lock after it has checked flags and file, and before it does anything.
     "kubelet": DryRun(("--lock-file=/proc/none/lock",), says="unable to acquire file lock"),
     "containerd": DryRun(("config", "dump")),
     "mysqld": DryRun(("--validate-config",)),
     "ndb_mgmd": DryRun(("--print-full-config",), says="^NodeIdServer="),  # it exits with 1 in any case
-    "keepalived": DryRun(("--config-test",)),
     "sshd": DryRun(("-t",)),
 }
 

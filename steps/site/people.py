@@ -5,21 +5,28 @@ from pytest_bdd import then
 
 from chaos.diagnosis.trace import Tracer
 from chaos.state import HEALTHY_STATE, TargetState
+from common.poll import NotYet, poll
 from provisioning.session import Session
-from steps.drills import Inconclusive
 
-TIMEOUT_S = 40
+TRACE_TIMEOUT_S, TIMEOUT_S = 40, 90
 
 
 @then("a visitor gets a whole page, and an editor could write, at every replica")
 def people_are_served(target: Session, pytestconfig: pytest.Config) -> None:
-    """Fails with the error of the first layer that fails; raises Inconclusive if a layer only does not respond."""
+    """Fails with the error of the first layer that fails. One that only waits, as for a backup, is asked again."""
     state = TargetState(target)
-    trace = Tracer(state, pytestconfig.option.env, TIMEOUT_S).trace()
-    causes = {cause.what: cause for cause in (*trace.pages, *trace.writes)}.values()
-    found = "; ".join(line for cause in causes for line in (cause.what, *cause.evidence))
-    assert not any(cause.certain for cause in causes), f"expected a site that works, found: {found}"
-    page = state.front_page()
-    assert page == HEALTHY_STATE, f"expected a whole page at the virtual address, found {page}; {found}".rstrip("; ")
-    if causes or trace.editors != HEALTHY_STATE:
-        raise Inconclusive(found or f"editors: {trace.editors}")
+
+    def are_served() -> bool:
+        trace = Tracer(state, pytestconfig.option.env, TRACE_TIMEOUT_S).trace()
+        causes = {cause.what: cause for cause in (*trace.pages, *trace.writes)}.values()
+        found = "; ".join(line for cause in causes for line in (cause.what, *cause.evidence))
+        assert not any(cause.certain for cause in causes), f"expected a site that works, found: {found}"
+        page = state.front_page()
+        assert page == HEALTHY_STATE, f"expected a whole page at the virtual address, found {page}; {found}".rstrip(
+            "; "
+        )
+        if causes or trace.editors != HEALTHY_STATE:
+            raise NotYet(found or f"editors: {trace.editors}")
+        return True
+
+    poll("responses to visitors and editors", are_served, timeout_s=TIMEOUT_S, interval_s=5)

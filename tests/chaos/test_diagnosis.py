@@ -128,6 +128,16 @@ def test_only_idle_connections_of_the_largest_holder_are_killed(conclude):
     assert [command.split(" | ")[0] for command in answer.commands] == ['echo "KILL 1; KILL 2"']
 
 
+@pytest.mark.parametrize(
+    ("age_s", "start", "commands"), [(1, "The site works; these", 0), (600, "The site works for", 1)]
+)
+def test_lock_of_a_running_backup_is_no_fault_and_a_forgotten_one_is(conclude, age_s, start, commands):
+    probe = {"stage": "post", "number": 1205, "error": "Lock wait timeout exceeded"}
+    answer = conclude(print_replica(probe=probe), server=f"client\t7\troot\tlocalhost\tSleep\t{age_s}\t\t\n")
+    assert (answer.sentence.startswith(start), len(answer.commands)) == (True, commands)
+    assert f"connection 7 of root@localhost, Sleep for {age_s} s" in answer.evidence
+
+
 def test_full_database_names_its_largest_tables(conclude):
     server = f"table\twordpress/def/wp_posts\t{2**20}\ntable\twordpress/def/wp_log\t{200 * 2**20}\n"
     answer = conclude(print_replica(probe={"stage": "post", "number": 1114, "error": "full"}), server=server)

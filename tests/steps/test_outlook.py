@@ -88,6 +88,7 @@ def test_setting_that_was_changed_back_is_no_failure():
         ({2: 0.5, 1: 0.55, 0: 0.6}, "is 60 % full, and at the present growth it is full on 2026-12-24"),
         ({1: 0.91, 0: 0.92}, "is 92 % full, and at the present growth it is full on 2026-12-20"),
         ({40: 0.1, 1: 0.92, 0: 0.92}, "is 92 % full, and it has not grown since 2026-12-16"),
+        ({0: 0.95}, "is 95 % full, and has run out"),
         ({0: 0.92}, "is 92 % full, and the next run shows its growth"),
     ],
 )
