@@ -8,8 +8,9 @@ from typing import Any
 from chaos.faults import scripts
 from common.poll import poll
 from environments.roles import Role
-from provisioning.actions.addons import DNS_LABEL, METALLB_NAMESPACE, DnsSpread, ManifestApplied
+from provisioning.actions.addons import DNS_LABEL, METALLB_NAMESPACE, DnsSpread
 from provisioning.actions.kubelet import CONFIG as KUBELET_CONFIG
+from provisioning.bringup import create_actions
 from provisioning.clients.pods import ETCDCTL
 from steps.cluster.cluster import list_unready_nodes
 from tests.sabotage.harness import KUBECTL, MutationHarness
@@ -99,7 +100,8 @@ def delete_metallb_controller(harness: MutationHarness) -> Iterator[None]:
         harness.kubectl(f"-n {METALLB_NAMESPACE} delete deployment controller")
         yield
     finally:
-        ManifestApplied(harness.cluster, harness.environment.metallb.manifest, "MetalLB").apply()
+        actions = create_actions(harness.environment, harness.session.state)
+        next(action for action in actions if action.name == "MetalLB").apply()
 
 
 def delete_object(target: str) -> TargetChange:

@@ -6,11 +6,10 @@ from contextlib import contextmanager
 from provisioning.clients.cloudflare import Account
 from provisioning.edge.forms import FormsClosed, FormsOpened
 from tests.sabotage.harness import MutationHarness
-from tests.sabotage.layers.site import install_plugin
+from tests.sabotage.layers.site import ACCEPT_PASSWORDS, install_plugin
 from tests.sabotage.mutation import Mutation
 
 LOCKED_OUT = ("An administrator's password and cookies achieve nothing outside Access",)
-ACCEPT_PASSWORDS = 'remove_all_filters("check_password"); remove_all_filters("authenticate", PHP_INT_MAX);'
 ACCEPT_COOKIES = 'remove_all_actions("plugins_loaded", PHP_INT_MIN);'
 LOSE_SIGNATURE = 'unset($_COOKIE["haproof_access"]);'
 KEEP_LOGIN_LINKS = 'remove_all_filters("site_url");'

@@ -225,6 +225,8 @@ def install_plugin(plugin: str) -> TargetChange:
     return combine_changes(restart_replicas_at_the_end, apply)
 
 
+# With `edge.public_forms`, the site has a second defence: it refuses staff who have not passed Access.
+ACCEPT_PASSWORDS = 'remove_all_filters("check_password"); remove_all_filters("authenticate", PHP_INT_MAX);'
 EMPTY_DIR = (
     '{"volumes": [{"name": "own", "emptyDir": {}}], "containers": [{"name": "wordpress", "volumeMounts": '
     f'[{{"name": "own", "mountPath": "{UPLOADS}"}}]}}]}}'
@@ -386,14 +388,15 @@ MUTATIONS = (
         "application-passwords-from-outside",
         ("No path of the public host takes a password without Access",),
         "REST with an application password: expected the password to be refused",
-        install_plugin('remove_all_filters("wp_is_application_passwords_available");'),
+        install_plugin(f'remove_all_filters("wp_is_application_passwords_available"); {ACCEPT_PASSWORDS}'),
     ),
     Mutation(
         "xml-rpc-from-outside",
         ("No path of the public host takes a password without Access",),
         "XML-RPC with the administrator's password: expected the password to be refused",
         combine_changes(
-            change_ingress(lambda rules: rules[1:]), install_plugin('remove_all_filters("xmlrpc_enabled");')
+            change_ingress(lambda rules: rules[1:]),
+            install_plugin(f'remove_all_filters("xmlrpc_enabled"); {ACCEPT_PASSWORDS}'),
         ),
         may=("P9", "P12"),  # their scenarios check the tunnel's rules, too
     ),
