@@ -73,7 +73,7 @@ def explain_network(environment: Environment, nodes: Mapping[str, NodeNetwork], 
         what = f"{start}: the Pod network loses packets to {', '.join(lost)}"
         return Cause(what, (), evidence=(*obstacles, *_list_unreached(nodes)))
     what = f"replicas respond to all nodes, but requests to {vip} fail"
-    return Cause(what, (), certain=bool(obstacles), evidence=obstacles)
+    return Cause(what, (), certain=False, evidence=obstacles)
 
 
 def _list_unreached(nodes: Mapping[str, NodeNetwork]) -> Iterator[str]:

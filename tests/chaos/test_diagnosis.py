@@ -184,7 +184,7 @@ def test_way_from_the_virtual_address_to_the_replicas_is_followed(conclude, opti
 
 @pytest.mark.parametrize(
     ("node", "cause"),
-    [(SETTINGS.format(0), "net.ipv4.ip_forward is 0"), (SETTINGS.format(1), "database on srvdbm-sql01: no response")],
+    [(SETTINGS.format(0), "net.ipv4.ip_forward is 0"), ("rule policy drop;", "database on srvdbm-sql01: no response")],
 )
 def test_network_explains_replicas_that_wait_for_their_database(conclude, node, cause):
     answer = conclude(print_replica((0, ""), probe={"stage": "database"}), UNREACHABLE, node=node)
