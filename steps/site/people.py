@@ -16,17 +16,17 @@ def people_are_served(target: Session, pytestconfig: pytest.Config) -> None:
     """Fails with the error of the first layer that fails. One that only waits, as for a backup, is asked again."""
     state = TargetState(target)
 
-    def are_served() -> bool:
+    def list_failures() -> list[str]:
         trace = Tracer(state, pytestconfig.option.env, TRACE_TIMEOUT_S).trace()
         causes = {cause.what: cause for cause in (*trace.pages, *trace.writes)}.values()
-        found = "; ".join(line for cause in causes for line in (cause.what, *cause.evidence))
-        assert not any(cause.certain for cause in causes), f"expected a site that works, found: {found}"
-        page = state.front_page()
-        assert page == HEALTHY_STATE, f"expected a whole page at the virtual address, found {page}; {found}".rstrip(
-            "; "
-        )
+        found = [line for cause in causes for line in (cause.what, *cause.evidence)]
+        if any(cause.certain for cause in causes):
+            return found
+        if (page := state.front_page()) != HEALTHY_STATE:
+            return [f"{page} at the virtual address", *found]
         if causes or trace.editors != HEALTHY_STATE:
-            raise NotYet(found or f"editors: {trace.editors}")
-        return True
+            raise NotYet("; ".join(found) or f"editors: {trace.editors}")
+        return []
 
-    poll("responses to visitors and editors", are_served, timeout_s=TIMEOUT_S, interval_s=5)
+    failures = poll("responses to visitors and editors", list_failures, timeout_s=TIMEOUT_S, interval_s=5)
+    assert not failures, f"expected a site that works, found: {'; '.join(failures)}"
