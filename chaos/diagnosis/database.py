@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from pymysql.constants import ER
 
 from chaos.cause import Cause
-from chaos.diagnosis.quotes import select_errors, shorten
+from chaos.diagnosis.quotes import group_by_kind, select_errors, shorten
 from chaos.diagnosis.replicas import Probe
 from environments.model import Environment, Machine
 from provisioning.actions.site import RECOVERY
@@ -71,9 +71,8 @@ def read_server(database: Database) -> Server | None:
 
 def parse_server(machine: Machine, output: str, errors: str = "") -> Server:
     """Parse what the script of `read_server` prints."""
-    rows: dict[str, list[list[str]]] = {}
-    for kind, *values in (line.split("\t") for line in output.split("\n")):
-        rows.setdefault(kind, []).append(values)
+    grouped = group_by_kind(output.split("\n"), "\t")
+    rows = {kind: [line.split("\t") for line in lines] for kind, lines in grouped.items()}
     clients = (
         Client(int(id_), f"{user}@{host}", command, int(time_s), ": ".join(filter(None, doing)))
         for id_, user, host, command, time_s, *doing in rows.get("client", ())

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from chaos.cause import Cause
-from chaos.diagnosis.quotes import shorten
+from chaos.diagnosis.quotes import group_by_kind, shorten
 from chaos.diagnosis.replicas import Replica
 from environments.model import Environment, Machine
 from provisioning.nodes.job import SYSCTLS
@@ -42,9 +42,7 @@ def read_node(session: Session, node: Machine, replicas: Sequence[Replica]) -> N
 
 def parse_node(output: str) -> NodeNetwork:
     """Parse the output of the script in `read_node`."""
-    rows: dict[str, list[str]] = {}
-    for kind, _, rest in (line.partition(" ") for line in output.splitlines()):
-        rows.setdefault(kind, []).append(rest)
+    rows = group_by_kind(output.splitlines())
     return NodeNetwork(
         {name: value for name, _, value in (row.partition(" = ") for row in rows.get("setting", ()))},
         tuple(sorted({*rows.get("unreached", ())})),

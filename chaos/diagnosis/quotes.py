@@ -1,4 +1,4 @@
-"""Selects the lines of a log that say what went wrong."""
+"""Reads the lines that machines print, and selects those of a log that say what went wrong."""
 
 import re
 from collections.abc import Iterable
@@ -7,6 +7,14 @@ LINES_MAX, LENGTH_MAX = 3, 300
 ERROR = re.compile(r"error|fatal|alert|fail|denied|refused|unknown|invalid|cannot|unable|\bERR\b|^[EF]\d{4} ", re.I)
 # What Apache puts before each message: time, module, process and client.
 PREFIX = re.compile(r"^(\[[^\]]*\] )+")
+
+
+def group_by_kind(lines: Iterable[str], separator: str = " ") -> dict[str, list[str]]:
+    """The rest of each line, by its first word."""
+    rows: dict[str, list[str]] = {}
+    for kind, _, rest in (line.partition(separator) for line in lines):
+        rows.setdefault(kind, []).append(rest)
+    return rows
 
 
 def select_errors(lines: Iterable[str]) -> tuple[str, ...]:

@@ -9,6 +9,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
+from chaos.diagnosis.quotes import group_by_kind
 from common.page import explain_incomplete_page
 from environments.model import Environment, Machine
 from provisioning.actions.site import LABELS, NAMESPACE
@@ -104,9 +105,7 @@ def parse_replicas(node: str, output: str) -> list[Replica]:
 
 def _parse_replica(node: str, lines: list[str]) -> Replica:
     name, _, address = lines[0].partition(" ")
-    rows: dict[str, list[str]] = {}
-    for kind, _, rest in (line.partition(" ") for line in lines[1:]):
-        rows.setdefault(kind, []).append(rest)
+    rows = group_by_kind(lines[1:])
     values: dict[str, Any] = {}
     for path, status, encoded in (row.split(" ") for row in rows.get("response", ())):
         body = b64decode(encoded)
