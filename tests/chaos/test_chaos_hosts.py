@@ -85,7 +85,7 @@ def test_fault_by_hand_starts_when_the_host_last_responded(monkeypatch):
 
 
 def test_host_is_emptied_and_filled_again_but_guests_of_others_stay(site):
-    site.lab.make_vm(700, start=True)
+    site.lab.make_vm(700, start=True, template=site.load().hypervisor.template.vmid)
     before = site.locate()
     try:
         for drill in (LOST, EMPTIED):
@@ -143,7 +143,7 @@ def test_three_hosts_are_certified_with_all_promises():
     [
         (Loss((*FILES, *SITE), 0.2, 330, number=2), "allowed"),
         (Loss(SITE, 0.2, 60, number=0), "site, public: back after 60"),
-        (Loss(SITE, 0.2, 25, number=1), "unavailable for 25.1 s"),
+        (Loss(SITE, 0.2, 25, number=1), "unavailable for 25.0 s"),
         (Loss(SITE, 0.2, 48, (9, 10), number=0), "33 % of the replicas"),
         (Loss((*DATA, *PAGES), 0.2, 40, number=0), "allowed"),
         (Loss(DATA, 0.2, 200, number=2), "database reads: back after 200"),
@@ -178,7 +178,7 @@ def test_night_asks_no_person_to_pull_a_plug():
 
 
 def test_status_names_a_lost_host_once_and_sends_commands_to_the_right_one():
-    environment = load_cluster(hypervisor={"provider": None})
+    environment = load_cluster(hypervisor={"provider": None}).model_copy(update={"page_cache": None})
     placed = {machine.name: host for machine, host in place_machines(environment).items()}
     parts = ("machines", "nodes", "restarts", "endpoints", "replicas", "add-ons", "database", "site")
 

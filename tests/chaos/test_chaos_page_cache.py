@@ -166,7 +166,7 @@ def test_readers_wait_for_wordpress_if_no_other_cache_takes_over():
 
 
 def test_readers_do_not_wait_for_a_file_server_that_is_lost_with_its_host():
-    cluster = load("cluster").model_copy(update={"page_cache": CACHED.page_cache})
+    cluster = load("cluster")
     roles = replace(ROLES, machines=cluster.machines, caches=cluster.cache_machines).placed(
         cluster, place_machines(cluster)
     )

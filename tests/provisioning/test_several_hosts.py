@@ -71,7 +71,7 @@ def test_target_is_built_survives_the_host_of_its_address_and_is_removed(site):
 
 @pytest.mark.parametrize("site", [{"hosts": 1}], indirect=True)
 def test_target_on_one_host_grows_without_a_machine_being_stopped(site):
-    site.build(site.load("ha"))
+    site.build(site.load(hosts=()))
     site.lab.cluster.resize(3)
     site.lab.driver.calls.clear()
     planned = [line for lines in site.build(plan=True).changes.values() for line in lines]
@@ -109,7 +109,7 @@ def test_machine_that_was_migrated_by_hand_stays_and_is_found(site):
     assert site.locate()["srvk8s-worker03"] == "pve2", "the file moves a machine"
 
     # A file without hosts finds them, too.
-    alone = site.open(site.load("ha", hypervisor={"api_url": site.lab.api_url("pve")})).hypervisor
+    alone = site.open(site.load(hosts=(), hypervisor={"api_url": site.lab.api_url("pve")})).hypervisor
     assert alone.power(113) == "running"
     assert alone.vms()[113].on_node
 

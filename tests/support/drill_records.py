@@ -83,14 +83,6 @@ HEALTHY["ha"] = HEALTHY["lab"] | {
     "sql-power": (Loss(DATA, 0.2, 3),),
     "connector-power": (),
 }
-HEALTHY["cluster"] = HEALTHY["ha"] | {
-    "hypervisor-lost": (
-        Loss((*FILES, *SITE), 0.2, 190, number=2),
-        Loss(EDITORS, 0.2, 190, how="wait", number=2),
-        Loss((*SITE, *EDITORS), 0.2, 35, (1, 3)),
-        Loss((*DATA, *API), 0.2, 6, how="wait"),
-    )
-}
 HEALTHY["cached"] = HEALTHY["ha"] | {
     "worker-power": (Loss(("origin",), 0.2, 9, (1, 3)), Loss(SITE, 0, 0.1)),
     "announcer-power": (Loss(("origin",), 0.2, 6),),
@@ -98,6 +90,14 @@ HEALTHY["cached"] = HEALTHY["ha"] | {
     "connector-power": (Loss((*SITE, *READERS, *EDITORS), 0.2, 2.6, how="wait"),),
     "kubernetes-off": (Loss((*SITE, *EDITORS, *API, "origin"), 0.2, 65),),
     "everything-off": (Loss(tuple(WITH_CACHE_S), 0.2, 61),),
+}
+HEALTHY["cluster"] = HEALTHY["cached"] | {
+    "hypervisor-lost": (
+        Loss((*FILES, *SITE, "origin"), 0.2, 190, number=2),
+        Loss(EDITORS, 0.2, 190, how="wait", number=2),
+        Loss(("origin",), 0.2, 35, (1, 3)),
+        Loss((*DATA, *API), 0.2, 6, how="wait"),
+    )
 }
 
 

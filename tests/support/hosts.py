@@ -38,9 +38,11 @@ class Site:
     folder: Path
     ca: Path
 
-    def load(self, name="cluster", **changes):
-        """An environment of the lab with the addresses of this API."""
-        ca, hosts = str(self.ca), HOSTS if name == "cluster" else ()
+    def load(self, hosts=HOSTS, **changes):
+        """`cluster` with the addresses of this API; without `hosts`, as a file for one host has it."""
+        ca, settings = str(self.ca), read_settings(find_environment("cluster"))
+        if not hosts:
+            del settings["hypervisor"]["hosts"], settings["hypervisor"]["shared_storage"]
         bmc = {"user": "haproof", "password": f"file:{self.folder}/bmc", "ca": ca}
         access = {
             "api_url": self.lab.api_url("pve" if hosts else None),
@@ -48,7 +50,7 @@ class Site:
             "token": f"file:{self.folder}/token",
             "hosts": {h: {"api_url": self.lab.api_url(h), "bmc": {**bmc, "url": self.lab.bmc_url(h)}} for h in hosts},
         }
-        settings = merge_settings(read_settings(find_environment(name)), {"hypervisor": access})
+        settings = merge_settings(settings, {"hypervisor": access})
         return Environment.model_validate(merge_settings(settings, changes)).identified("0123456789ab")
 
     def open(self, environment=None):
@@ -78,7 +80,7 @@ class Site:
 @contextmanager
 def serve_site(folder, **options) -> Iterator[Site]:
     lab = LabCluster(folder, **options)
-    lab.put_image("debian-12-genericcloud-amd64.raw")
+    lab.put_image("debian-13-genericcloud-amd64.raw")
     (folder / "token").write_text(SECRET)
     (folder / "bmc").write_text(BMC_PASSWORD)
     with lab.served_hosts() as ca:

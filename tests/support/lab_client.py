@@ -119,9 +119,9 @@ class LabClient:
         assert self.task("POST", "/nodes/pve/qemu", **TEMPLATE) == "OK"
         assert self.task("POST", "/nodes/pve/qemu/9000/template") == "OK"
 
-    def make_vm(self, vmid: int, *, start: bool = False, **options: Any) -> None:
+    def make_vm(self, vmid: int, *, start: bool = False, template: int = 9000, **options: Any) -> None:
         """Clone the template, change options of the clone, and start it if `start` is true."""
-        assert self.task("POST", "/nodes/pve/qemu/9000/clone", newid=vmid, name=f"vm{vmid}", full=1) == "OK"
+        assert self.task("POST", f"/nodes/pve/qemu/{template}/clone", newid=vmid, name=f"vm{vmid}", full=1) == "OK"
         if options:
             self.call("PUT", f"/nodes/pve/qemu/{vmid}/config", **options)
         if start:

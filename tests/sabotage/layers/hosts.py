@@ -1,4 +1,4 @@
-"""Mutations of a target on several hosts. They need the environment `cluster`, so `make hosts` runs them."""
+"""Mutations of a target on several hosts. `make hosts` builds one, and runs them."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
