@@ -198,12 +198,13 @@ def test_pages_are_fetched_without_conditions_and_files_with_them():
     ids=["error", "empty page", "three replicas fail"],
 )
 def test_old_page_outlasts_failures_of_wordpress(failures):
-    """Each reader causes two fetches: one for itself, and one in the background."""
+    """A reader after a pause causes two fetches: one for itself, and one in the background."""
     run_script(
         visit(label="miss"),
         TOO_OLD,
         visit(label="stale"),
         "server s1 -wait\nserver s1 {\n" + "\naccept\n".join(failures * 2) + "\n} -start",
+        TOO_OLD,
         visit(label="stale"),
         replies=[reply(), *failures * 2],
         **SHORT,
@@ -214,6 +215,25 @@ def test_reader_with_an_old_page_waits_once_for_wordpress():
     hangs = "rxreq\nexpect_close"
     run_script(
         visit(label="miss"), TOO_OLD, visit(label="stale"), replies=[reply(), hangs, reply()], patience_s=0.2, **SHORT
+    )
+
+
+def test_readers_of_an_old_page_do_not_add_to_the_work_of_a_busy_wordpress():
+    """They come for longer than one note lasts. Then the one fetch in the background finds the page withdrawn."""
+    is_released, gone = "barrier b1 sync", reply("gone", status=404)
+    run_script(
+        visit(label="miss"),
+        "delay 2.1",
+        *[visit(label="stale"), "delay 0.2"] * 15,
+        count("backend_req", 3),
+        is_released,
+        count("fetch_length", 2),
+        visit(label="miss", status=404, body="gone"),
+        replies=[reply(), "rxreq\nexpect_close", f"rxreq\n{is_released}\ntxresp -status 404 -body gone", gone],
+        before="barrier b1 cond 2",
+        patience_s=0.2,
+        lifetime_s=1,
+        grace_s=1,
     )
 
 

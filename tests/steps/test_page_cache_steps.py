@@ -38,7 +38,7 @@ STORE_ALL = (
         'sub vcl_recv { if (req.url == "never") { call bypass_unless_public; } }\nsub bypass_unless_public {',
     ),
 )
-KEEP_OLD_PAGES = (('set req.http.X-Haproof-Step = "refresh";\n        return (restart);', ""),)
+KEEP_OLD_PAGES = (('set req.http.X-Haproof-Step = "recall";\n        return (restart);', ""),)
 NO_OLD_PAGES = (
     ("set beresp.grace = 21600s;", "set beresp.grace = 0s;"),
     ("set beresp.ttl = 2.0s;", "set beresp.ttl = 1s;"),

@@ -15,13 +15,14 @@ SHORT = {"lifetime_s": 0.05, "grace_s": 0.05}
 TOO_OLD = "delay 0.2"
 
 
-def run_script(*steps, replies=(), probes=False, **values):
+def run_script(*steps, replies=(), probes=False, before="", **values):
     """Run `steps` of visitors. WordPress must get exactly the requests of `replies`, on a connection each."""
     vcl = render_vcl(JOB, "cache01", **{"replicas": [WORDPRESS] * 3, "lifetime_s": 600, **values})
     if not probes:  # they would take the replies
         vcl = re.sub(r"^ *\.probe = .*$", "", vcl, flags=re.MULTILINE)
     exchanges = "\naccept\n".join(replies)
     script = f"""varnishtest "page cache"
+{before}
 server s1 {{
 {exchanges}
 }} -start
