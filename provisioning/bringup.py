@@ -20,6 +20,7 @@ from provisioning.actions.addons import (
 from provisioning.actions.control_plane import ControlPlaneConfigured
 from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, NodesJoined, Progress
 from provisioning.actions.kubelet import KubeletsConfigured
+from provisioning.actions.metallb_key import SpeakersShareKey
 from provisioning.actions.machines import MachineContext, TemplateMade, list_creation_actions
 from provisioning.actions.ndb import NdbCluster, NdbStarted
 from provisioning.actions.package_keys import PackageKeysChecked
@@ -144,6 +145,7 @@ def create_actions(
             partial(keep_address_steady, cni=environment.kubernetes.cni),
         ),
         PoolDeclared(cluster),
+        SpeakersShareKey(cluster),
         ready,
         *((TunnelDetoured(account, cluster),) if account else ()),
         *((SiteRestored(restore, database), LocalTablesListed(restore, database)) if restore else ()),

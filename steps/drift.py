@@ -19,7 +19,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
     # The first SSH connection to a machine pins its host key, which the preparation needs.
     "packages, files and services of the machines": ("machines reachable", "machines prepared"),
     "Kubernetes cluster": ("control plane configured", "pod network", "kubelet settings", "Kubernetes upgraded"),
-    "load balancer": ("strictARP", "MetalLB", "MetalLB pool"),
+    "load balancer": ("strictARP", "MetalLB", "MetalLB pool", "MetalLB key"),
     "database": (
         "NDB cluster started",
         "database and its user",

@@ -21,6 +21,7 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotTested
 from environments.model import Environment
 from provisioning.actions.addons import METALLB_NAMESPACE
+from provisioning.actions.metallb_key import SPEAKER
 from provisioning.actions.site import NAMESPACE
 from provisioning.clients.arp import find_owners
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
@@ -34,7 +35,6 @@ VISITS_EACH, SERVED_MIN = 30, 10
 VISITS_AT_ONCE = 4
 VISIT_TIMEOUT_S = 10
 LOGGED_TIMEOUT_S = 10  # logs are available within a second
-SPEAKER = "component=speaker"
 # Load balancers skip nodes with this label; MetalLB since 0.14. kubeadm sets it on control-plane nodes.
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 EXCLUDED_SINCE = (0, 14)

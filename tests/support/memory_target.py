@@ -63,6 +63,7 @@ UNCHANGED = (
     "actions.addons.ApiReady",
     "actions.addons.ClusterReady",
     "actions.addons.DnsSpread",
+    "actions.metallb_key.SpeakersShareKey",
     "edge.publish.ConnectorRunning",
     "edge.publish.PublicHostReady",
 )

@@ -95,13 +95,14 @@ def move_coredns_to_one_node(harness: MutationHarness) -> Iterator[None]:
 
 @contextmanager
 def delete_metallb_controller(harness: MutationHarness) -> Iterator[None]:
-    """Delete MetalLB's controller; undone by the build's action."""
+    """Delete MetalLB's controller; undone by the build's actions."""
     try:
         harness.kubectl(f"-n {METALLB_NAMESPACE} delete deployment controller")
         yield
     finally:
         actions = create_actions(harness.environment, harness.session.state)
-        next(action for action in actions if action.name == "MetalLB").apply()
+        for name in ("MetalLB", "MetalLB key", "cluster ready"):  # the speakers' key was deleted with the controller
+            next(action for action in actions if action.name == name).apply()
 
 
 def delete_object(target: str) -> TargetChange:
