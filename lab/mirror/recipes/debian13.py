@@ -5,6 +5,7 @@ import json
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from lab.mirror import apt
 from lab.mirror.cache import Progress
@@ -15,10 +16,11 @@ from lab.mirror.versions import DEBIAN_13
 
 IMAGE = "debian-13-genericcloud-amd64.raw"
 PACKAGES = (*template.PACKAGES, "e2fsprogs")  # the cloud image has it; a minimal Debian 13 does not
+# From Debian 12. All themes of Debian 13 are made of blocks: their pages leave two cores no time for a drill's fault.
+THEME = "wordpress-theme-twentytwentyone"
 # Names and paths of Debian 12 that are others in Debian 13.
 RENAMED = {
     "php/8.2/": "php/8.4/",
-    "twentytwentyone": "twentytwentyfive",  # WordPress's default theme; all that Debian 13 has are made of blocks
     "perl5.36": "perl5.40",
     "perl-modules-5.36": "perl-modules-5.40",
     " /sbin/mount.nfs": " /usr/sbin/mount.nfs",
@@ -68,9 +70,12 @@ class WordPress13(wordpress.WordPress):
 
     def build(self, into: Path, made: Mapping[str, Path], progress: Progress) -> None:
         """Install Debian, remove unused packages, and add our files."""
-        root, packages = into / "root", [rename(package) for package in wordpress.PACKAGES]
+        root, packages = into / "root", [rename(package) for package in wordpress.PACKAGES if package != THEME]
         bootstrap(root, packages, variant="minbase", dpkg_options=wordpress.DPKG_OPTIONS, release=DEBIAN_13)
         progress("bootstrapped WordPress of Debian 13")
+        with TemporaryDirectory() as folder:
+            run(["apt-get", "download", THEME], cwd=Path(folder))
+            run(["dpkg-deb", "--extract", *Path(folder).glob("*.deb"), root])
         keep_licences(root, into / "licences")
         unused, waste = " ".join(wordpress.UNUSED), " ".join(f"/{path}" for path in wordpress.WASTE)
         run(["chroot", root, "sh", "-c", rename(wordpress.SETUP.format(unused=unused, waste=waste))])
