@@ -16,6 +16,7 @@ from provisioning.nodes.job import Job, NodeJob, PageCacheJob
 from provisioning.nodes.texts import render, render_vcl
 from provisioning.page_cache import crawler, layout
 
+FIRST_FILL_S = 15  # the longest time for which a cache that has started keeps its connector waiting
 REREAD = "/run/haproof-{}-reread"  # touched after each reload of a unit
 
 
@@ -59,6 +60,10 @@ def install_cache(cache: PageCacheJob, node: NodeJob) -> None:
         connector=connector.UNIT,
         crawler=layout.CRAWLER_UNIT,
         rules=layout.RULES_UNIT,
+        public_site=name_public_site(cache),
+        first_fill_s=FIRST_FILL_S,
+        script=layout.CRAWLER,
+        budget_bytes=compute_crawl_bytes(cache),
     )
     unit = write_unit_file("write the unit of the page cache", layout.UNIT_FILE, text, unit=layout.UNIT)
     # It would write a line for each request, until the disk is full.
@@ -72,11 +77,20 @@ def install_cache(cache: PageCacheJob, node: NodeJob) -> None:
     reload_after(vcl, "reload the rules of the page cache", layout.UNIT, layout.CONFIG)
 
 
+def name_public_site(cache: PageCacheJob) -> str:
+    """The public host as an argument of the crawler; empty if there is none."""
+    return cache.public_host and f"{cache.public_host}={layout.TUNNEL_LISTENER}"
+
+
+def compute_crawl_bytes(cache: PageCacheJob) -> int:
+    """What the crawler fetches of each host: together, half of the cache's memory."""
+    return cache.memory_mib * 2**20 // 2 // (2 if cache.public_host else 1)
+
+
 def install_crawler(cache: PageCacheJob) -> None:
-    """Install the crawler, which fills at most half of the cache's memory."""
-    sites = [f"{cache.vip}=127.0.0.1:80"]
-    sites += [f"{cache.public_host}={layout.TUNNEL_LISTENER}"] if cache.public_host else []
-    budget_bytes = cache.memory_mib * 2**20 // 2 // len(sites)
+    """Install the crawler and its timer."""
+    sites = [site for site in (f"{cache.vip}=127.0.0.1:80", name_public_site(cache)) if site]
+    budget_bytes = compute_crawl_bytes(cache)
     text = render("haproof-crawler.service.j2", script=layout.CRAWLER, sites=sites, budget_bytes=budget_bytes)
     write_file("write the crawler", layout.CRAWLER, Path(crawler.__file__).read_text("utf-8"))
     write_unit_file("write the crawler's unit", layout.CRAWLER_UNIT_FILE, text, unit=layout.CRAWLER_UNIT)

@@ -264,6 +264,16 @@ def test_page_cache_is_installed_in_an_order_that_keeps_the_site_up(monkeypatch,
     assert [name for name in names if name in order] == order
 
 
+def test_connector_starts_only_after_a_first_crawl_that_may_fail(monkeypatch, job):
+    planned = plan_page_cache(monkeypatch, job, "srv-tunnel01")
+    unit, drop_in = (
+        planned[name]["src"].getvalue()
+        for name in ("write the unit of the page cache", "stop the connector with the cache")
+    )
+    assert re.search(r"\nExecStartPost=-.*\n.*timeout 15 .*crawler.py /tmp \d+ www.example.org=127.0.0.1:8080\n", unit)
+    assert "After=varnish.service" in drop_in
+
+
 @pytest.mark.parametrize("name", ["reload the rules of the page cache", "restart the page cache"])
 def test_page_cache_follows_its_files_after_an_interrupted_run(monkeypatch, job, name):
     assert plan_page_cache(monkeypatch, job, "srv-tunnel01")[name].get("_if")
