@@ -85,13 +85,13 @@ home: setup ## a site of kubeadm and MariaDB that haproof did not build is drill
 	$(RUN)/pytest tests/target/test_home_site.py; code=$$?; $(RUN)/python -m lab down --delete; exit $$code
 
 cache: export HAPROOF_PLUGINS := $(PLUGINS)
-cache: setup ## the lab's `cluster` is certified, and its page caches are drilled and measured; with WooCommerce in PLUGINS=FOLDER, also a shop; deletes the lab's machines; 90 minutes
+cache: setup ## the lab's `cached` is certified, and its page caches are drilled and measured; with WooCommerce in PLUGINS=FOLDER, also a shop; deletes the lab's machines; 80 minutes
 	$(RUN)/python -m lab down --delete
-	$(RUN)/pytest --env cluster --chaos cluster
-	$(RUN)/python -m haproof chaos run each-machine --env cluster --chaos cluster
-	$(RUN)/python -m tests.benchmarks.page_cache --env cluster --chaos cluster
-	$(RUN)/pytest tests/sabotage -k full_caches --env cluster --chaos cluster
-	$(RUN)/pytest tests/target/test_shop_behind_caches.py --env cluster
+	$(RUN)/pytest --env cached --chaos cached
+	$(RUN)/python -m haproof chaos run each-machine --env cached --chaos cached
+	$(RUN)/python -m tests.benchmarks.page_cache --env cached --chaos cached
+	$(RUN)/pytest tests/sabotage -k full_caches --env cached --chaos cached
+	$(RUN)/pytest tests/target/test_shop_behind_caches.py --env cached
 	$(RUN)/python -m lab down --delete
 
 plugins: export HAPROOF_PLUGINS := $(PLUGINS)
