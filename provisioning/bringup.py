@@ -20,8 +20,8 @@ from provisioning.actions.addons import (
 from provisioning.actions.control_plane import ControlPlaneConfigured
 from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, NodesJoined, Progress
 from provisioning.actions.kubelet import KubeletsConfigured
-from provisioning.actions.metallb_key import SpeakersShareKey
 from provisioning.actions.machines import MachineContext, TemplateMade, list_creation_actions
+from provisioning.actions.metallb_key import SpeakersShareKey
 from provisioning.actions.ndb import NdbCluster, NdbStarted
 from provisioning.actions.package_keys import PackageKeysChecked
 from provisioning.actions.preparation import FormerAddressRemoved, NodesPrepared

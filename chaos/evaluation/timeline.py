@@ -130,7 +130,7 @@ def _latencies(history: History, top: float, x: Callable[[float], float]) -> Ite
 def _legend(middle: float) -> Iterator[str]:
     """Explains the colours."""
     late = f"answered late, under {RESPONSE_MAX_S:g} s (pages and posts {PAGE_RESPONSE_MAX_S:g} s)"
-    marks = (("all", "unavailable", 120), ("some", "some requests failed", 176), ("late", late, 292))
+    marks = (("all", "unavailable", 120), ("some", "some requests failed", 176), ("late", late, 326))
     left = float(LEFT)
     for kind, named, width in marks:
         yield _bar(kind, left, left + 16, middle, 5 if kind == "late" else 13)

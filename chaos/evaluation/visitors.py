@@ -11,14 +11,14 @@ from chaos.drills import EDITORS
 from chaos.evaluation.drill import DrillResult, ServiceResult
 from chaos.evaluation.injected import InjectedFault, group_rounds
 from chaos.evaluation.outages import CONSECUTIVE_FAILURES
-from chaos.record.history import CLOUDFLARE, EMULATED, History, StateChange
+from chaos.record.history import CLOUDFLARE, EMULATED, History, ProbeResult, StateChange
 from common.verdict import Verdict
 
 PAGE_INTERVAL_S = 1.0  # between two probes of a page
 
 
-def measure_impact(history: History, result: DrillResult) -> Impact:
-    """What failed in a drill, and what visitors noticed."""
+def measure_impact(history: History, result: DrillResult, *, until_s: float = math.inf) -> Impact:
+    """What failed in a drill, and what visitors noticed; `until_s` is the end of a round that `result` is about."""
     services = {
         one.name: one for one in result.services if one.outages or one.finding.verdict is not Verdict.INCONCLUSIVE
     }
@@ -26,7 +26,7 @@ def measure_impact(history: History, result: DrillResult) -> Impact:
         way: _measure_loss([services[name] for name in names if name in services], result.faults)
         for way, names in ADDRESS_AND_PAGES.items()
     }
-    readers = _measure_readers(history, services, result.faults)
+    readers = _measure_readers(history, services, result.faults, until_s)
     groups = [
         tuple(dict.fromkeys(name for fault in faults for name in fault.targets))
         for faults, _ in group_rounds(result.faults)
@@ -53,12 +53,19 @@ def measure_impact(history: History, result: DrillResult) -> Impact:
 
 
 def _measure_readers(
-    history: History, services: Mapping[str, ServiceResult], faults: Sequence[InjectedFault]
+    history: History, services: Mapping[str, ServiceResult], faults: Sequence[InjectedFault], until_s: float
 ) -> ReaderImpact | None:
     """What readers of stored pages noticed; None for a target without a page cache."""
     if not any(name in history.header.intervals_s for name in READERS_AT.values()):
         return None
-    losses = {way: _measure_loss([services[name]], faults) for way, name in READERS_AT.items() if name in services}
+    began_s = min((fault.inject_began_s for fault in faults), default=math.inf)
+    served = [probe for probe in history.select(ProbeResult) if probe.ok and began_s <= probe.started_s < until_s]
+    losses = {}
+    for way, name in READERS_AT.items():
+        if name in services and (loss := _measure_loss([services[name]], faults)):
+            # While one cache serves its readers at once, those of another may wait: that is no gap between responses.
+            wait_s = max((probe.ended_s - probe.started_s for probe in served if probe.service == name), default=0.0)
+            losses[way] = replace(loss, slow_s=max(loss.slow_s, wait_s)) if wait_s >= RESPONSE_MAX_S else loss
     is_emulated = any((one.subject, one.state) == (CLOUDFLARE, EMULATED) for one in history.select(StateChange))
     return ReaderImpact(losses.get("public"), losses.get("inside"), is_emulated)
 
@@ -74,7 +81,8 @@ def measure_rounds(history: History, result: DrillResult) -> tuple[Impact, ...]:
             services.append(
                 replace(service, outages=outages, down_s=loss.down_s, partial_s=loss.partial_s, allowed=limit)
             )
-        impacts.append(measure_impact(history, replace(result, faults=faults, services=tuple(services))))
+        of_round = replace(result, faults=faults, services=tuple(services))
+        impacts.append(measure_impact(history, of_round, until_s=next_s))
     return tuple(impacts)
 
 

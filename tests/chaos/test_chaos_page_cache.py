@@ -1,5 +1,6 @@
 """A page cache cannot fool probes, limits, `status` or the certificate."""
 
+import re
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -220,6 +221,12 @@ def test_result_tells_readers_from_people_who_need_wordpress():
     text = format_result(history, evaluate(history))
     assert "stored pages, inside" in text
     assert "…" not in text
+
+
+def test_readers_who_wait_while_others_are_served_are_reported():
+    history = create_record("connector-power", [Loss(("reader/public",), 0.2, 8, (1, 2), how="wait")], "cached")
+    sentence = build_verdict(history, evaluate(history))["visitors"]["sentence"].replace("\N{NO-BREAK SPACE}", " ")
+    assert re.match(r"Readers of stored pages: at the public host, slow pages, (7\.[89]|8\.0) s\.", sentence)
 
 
 def test_certificate_names_the_way_of_visitors_and_the_emulated_figure(tmp_path):
