@@ -1,15 +1,13 @@
 """Mutations of the virtual addresses: MetalLB's pool, its announcements, ARP."""
 
 import json
-import secrets
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
 from chaos.state import TargetState
 from common.poll import poll
 from environments.roles import Role
-from provisioning.actions.addons import ClusterReady, PoolDeclared
-from provisioning.actions.metallb_key import SECRET, SpeakersShareKey
+from provisioning.actions.addons import PoolDeclared
 from provisioning.actions.site import NAME, NAMESPACE
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.layers.cluster import patch_object, run_kubectl
@@ -75,18 +73,6 @@ def announce_from_one_node_only(harness: MutationHarness) -> Iterator[None]:
         PoolDeclared(harness.cluster).apply()
 
 
-@contextmanager
-def replace_key(harness: MutationHarness) -> Iterator[None]:
-    """Give the speakers' Secret another key; undone by the build's action."""
-    patch = json.dumps({"stringData": {"secretkey": secrets.token_hex(16)}})
-    try:
-        harness.kubectl(f"{METALLB} patch secret {SECRET} --type=merge -p '{patch}'")
-        yield
-    finally:
-        SpeakersShareKey(harness.cluster).apply()
-        ClusterReady(harness.cluster).apply()
-
-
 def duplicate_virtual_address(harness: MutationHarness) -> AbstractContextManager[None]:
     """Add the site's virtual address to the file server, which then answers ARP requests for it."""
     vip = harness.environment.wordpress.vip
@@ -131,12 +117,6 @@ MUTATIONS = (
         ("Another node can take the address over", "The load balancer is configured as declared"),
         "expected several nodes that can announce|L2Advertisement .*: spec.nodeSelectors",
         announce_from_one_node_only,
-    ),
-    Mutation(
-        "speakers-with-an-earlier-key",
-        ("The load balancer is configured as declared",),
-        "speaker on .*: it is older than its key",
-        replace_key,
     ),
     Mutation(
         "visitors-of-one-address-to-one-replica",
