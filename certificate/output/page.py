@@ -162,13 +162,18 @@ class Scale:
         return range(0, int(self.length_s) + 1, next((s for s in TICKS_S if self.length_s / s < 5), TICKS_S[-1]))
 
 
+def capitalize_first(text: str) -> str:
+    """The text with a capital first letter; unlike `str.capitalize`, it keeps those of names."""
+    return text[:1].upper() + text[1:]
+
+
 @cache
 def templates() -> Environment:
     """The Jinja environment of all pages."""
     loader = PackageLoader("certificate")
     made = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
     made.filters |= {"seconds": format_seconds, "service": name_service, "figure": name_figure, "role": name_role}
-    made.filters["capitalize_first"] = lambda text: text[:1].upper() + text[1:]
+    made.filters["capitalize_first"] = capitalize_first
     made.globals |= {"classes": CLASSES, "icons": ICONS, "signs": SIGNS, "results": RESULTS, "write_names": WRITE_NAMES}
     return made
 
@@ -193,8 +198,8 @@ def render_certificate(record: Record, folder: Path) -> str:
     if record.not_applicable:  # on a site that haproof did not build, machines of one role may run different things
         boxes = [MachineBox(box.machine, None) if box.like else box for box in boxes]
     ids = [row.promise.id for row in record.promises]
-    own_summary = f" {record.own_summary.capitalize()}." if record.own_summary else ""
-    own_summary += f" {record.scope[0].upper()}{record.scope[1:]}." if record.scope else ""
+    own_summary = f" {capitalize_first(record.own_summary)}." if record.own_summary else ""
+    own_summary += f" {capitalize_first(record.scope)}." if record.scope else ""
     template = templates().get_template("certificate.html.j2")
     return template.render(
         record=record,
@@ -241,7 +246,7 @@ def _summarize_readers(failures: Sequence[DrillView]) -> str:
         if "readers" in one and (readers := ReaderImpact.read(one["readers"])).inside
     ]
     noticed = [
-        f"{', '.join(names) if len(names) < NAMED_MAX else component.capitalize()}: {readers.noticed}."
+        f"{', '.join(names) if len(names) < NAMED_MAX else capitalize_first(component)}: {readers.noticed}."
         for names, component, readers in rounds
         if readers.noticed
     ]
