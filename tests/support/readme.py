@@ -17,7 +17,8 @@ from common.verdict import Verdict
 
 ROOT = Path(__file__).parents[2]
 PICTURE = ROOT / "docs/certificate.png"
-HEAD = "| drill | `lab.toml` | `cached.toml`: visitors who need WordPress | readers of stored pages |\n|---|---|---|---|\n"
+HEAD = "| drill | `lab.toml` | `cached.toml`: visitors who need WordPress | readers of stored pages |\n"
+HEAD += "|---|---|---|---|\n"
 # The width fits the page and stays readable in a README; the scale is for high-resolution screens.
 WIDTH_PX, SCALE, COLOURS = 1100, 1.5, 96
 BOTTOM = "[...document.querySelectorAll('.row')].at(-1).getBoundingClientRect().bottom"
