@@ -11,6 +11,7 @@ first=${NODES%% *}
 kubeadm_options="--ignore-preflight-errors=HTTPProxyCIDR --apiserver-advertise-address=$self"
 
 install_packages() {
+    cloud-init status --wait >/dev/null || true  # it holds apt's lock during the first boot
     curl -fsS "http://$MIRROR/core:/stable:/v1.30/deb/Release.key" >/etc/apt/keyrings/kubernetes.asc
     echo "deb [signed-by=/etc/apt/keyrings/kubernetes.asc] http://$MIRROR/core:/stable:/v1.30/deb /" \
         >/etc/apt/sources.list.d/kubernetes.list
