@@ -24,6 +24,7 @@ from lab.mirror import choice, content
 from lab.mirror.cache import BuildError, cache_app
 from lab.paths import Paths
 from lab.pve import hosts
+from lab.pve.backups import JOBS_FILE
 from lab.pve.ha_config import HA_FILE
 
 # Slow libraries are imported inside functions, so that commands used in scripts start fast.
@@ -103,7 +104,7 @@ def up(
 @app.command()
 def down(
     delete: Annotated[
-        bool, typer.Option("--delete", help="Also delete all machines, their disks and their backups.")
+        bool, typer.Option("--delete", help="Also delete all machines, their disks, backups and backup jobs.")
     ] = False,
 ) -> None:
     """Stop the lab: shut down its machines and remove its processes, mounts, namespaces, cgroups and loop devices."""
@@ -115,7 +116,7 @@ def down(
     if delete:
         for name in MACHINE_DIRECTORIES:
             shutil.rmtree(paths.state / name, ignore_errors=True)
-        for file in (CLOUDFLARE_ACCOUNT_FILE, hosts.HOSTS_FILE, HA_FILE, choice.FILE):
+        for file in (CLOUDFLARE_ACCOUNT_FILE, hosts.HOSTS_FILE, HA_FILE, JOBS_FILE, choice.FILE):
             (paths.state / file).unlink(missing_ok=True)
     typer.echo("the lab is down" + (" and its machines are deleted" if delete else ""))
 

@@ -23,6 +23,7 @@ from lab.pve.tasks import Log, Tasks
 from lab.pve.vmconfig import Config
 
 Job = Mapping[str, Any]
+JOBS_FILE = "backup-jobs.json"  # in the lab's state directory
 LOCK = "backup"
 SNAPSHOT = "vzdump.tmp"  # no snapshot of a user has a dot in its name
 NOT_SAVED = ("lock", "parent", "unused")  # a backup has no options that start with these

@@ -19,7 +19,7 @@ from pathlib import Path
 from lab.paths import Paths
 from lab.pve import reconfiguration, storage, vmconfig
 from lab.pve.agent import GuestAgent
-from lab.pve.backups import BackupJobs, Backups
+from lab.pve.backups import JOBS_FILE, BackupJobs, Backups
 from lab.pve.driver import Driver, DriverError, GuestStatus
 from lab.pve.errors import PveError, parameter_error
 from lab.pve.hosts import NODE, Hosts
@@ -83,7 +83,7 @@ class EmulatedHypervisor:
         self.driver = driver
         self.config_locks = ConfigLocks(lock_timeout_s)
         self.backups = Backups(driver, self.inventory, self.agent, self.storage, self.tasks, self.config_locks)
-        self.backup_jobs = BackupJobs(paths.state / "backup-jobs.json")
+        self.backup_jobs = BackupJobs(paths.state / JOBS_FILE)
         self._clone_source_locks = ConfigLocks(None)  # clones of one source run one after another
         self._closing = threading.Event()
         self._recover()

@@ -4,8 +4,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.testing import CliRunner
 
 from common.poll import poll
+from lab.__main__ import app
 from lab.guests.base import BaseDriver
 from lab.guests.folder import GuestFolder
 from lab.paths import Paths
@@ -118,6 +120,16 @@ def test_invalid_requests_are_rejected(
     response = lab.send(method, path, **parameters)
     assert response.status_code in (400, 500)
     assert message in response.text
+
+
+@pytest.mark.parametrize(("options", "jobs"), [([], 1), (["--delete"], 0)])
+def test_jobs_are_deleted_with_the_machines(lab, tmp_path, monkeypatch, options, jobs):
+    """A job of an earlier target would contain the next target's machines, which have the same VM ids."""
+    monkeypatch.setattr(Paths, "default", lambda: Paths(lab.hypervisor.state, tmp_path / "run", tmp_path / "cache"))
+    monkeypatch.setattr("lab.provider.down", lambda _: None)
+    lab.call("POST", JOBS, id="nightly", schedule="02:30", vmid="101", storage="backup")
+    assert CliRunner().invoke(app, ["down", *options]).exit_code == 0
+    assert len(lab.call("GET", JOBS)) == jobs
 
 
 class StoppedGuests(BaseDriver):
