@@ -21,7 +21,7 @@ SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 PACKAGES := $(shell cat lab/packages.txt) python3-venv chromium genisoimage qemu-system-x86 \
 	mariadb-server php-cli php-mbstring php-mysql php-xml prometheus varnish
 
-.PHONY: help certify test drills ruler faults edits hosts upgrades neighbours rebuild vm emulation owner home cache plugins shop incidents sabotage quiet unit check bench setup lock clean
+.PHONY: help certify test drills ruler faults edits hosts upgrades neighbours rebuild vm emulation owner own-files home cache plugins shop incidents sabotage quiet unit check bench setup lock clean
 help: ## this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
 
@@ -77,6 +77,10 @@ owner: export HAPROOF_OWNER_SITE := $(SITE)
 owner: setup ## the guide's file and the existing site in SITE=FOLDER are certified, in a lab of their own; 45 minutes
 	$(if $(SITE),,$(error name a site as docs/backups.md describes it: make owner SITE=FOLDER))
 	$(RUN)/pytest tests/target/test_owner.py; code=$$?; $(RUN)/python -m lab down; exit $$code
+
+own-files: setup ## the installed package runs an owner's feature file, locustfile and three-line file on the lab's target; 20 minutes
+	$(RUN)/python -m lab down
+	$(RUN)/pytest tests/target/test_owners_files.py; code=$$?; $(RUN)/python -m lab down; exit $$code
 
 home: export HAPROOF_LAB_STATE := /var/lib/haproof-home
 home: export HAPROOF_LAB_RUN := /run/haproof-home

@@ -3,37 +3,17 @@
 import json
 import os
 import shutil
-import subprocess
-import sys
-import sysconfig
-import venv
-from pathlib import Path
 
 import pytest
 
 from common.command import COMMAND, spell
 from common.version import read_release
-
-ROOT = Path(__file__).parents[2]
-TIMEOUT_S = 600
-
-
-def run(*argv, **options):
-    return subprocess.run(argv, capture_output=True, text=True, timeout=TIMEOUT_S, check=False, **options)
+from tests.support.wheel import ROOT, install_wheel, run
 
 
 @pytest.fixture(scope="module")
 def prefix(tmp_path_factory):
-    """A virtual environment with the wheel. It borrows the libraries of this one, as unit tests have no network."""
-    folder = tmp_path_factory.mktemp("installed")
-    built = run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder / "dist", cwd=ROOT)
-    assert built.returncode == 0, built.stderr
-    venv.create(folder)
-    options = ("--no-deps", "--no-index", "--python", folder / "bin/python")
-    installed = run(sys.executable, "-m", "uv", "pip", "install", *options, *(folder / "dist").iterdir())
-    assert installed.returncode == 0, installed.stderr
-    (next(folder.glob("lib/*/site-packages")) / "libraries.pth").write_text(sysconfig.get_path("purelib"))
-    return folder
+    return install_wheel(tmp_path_factory.mktemp("installed"))
 
 
 @pytest.fixture
