@@ -134,8 +134,8 @@ def test_feature_file_runs_and_a_limit_that_is_too_strict_fails(haproof, tmp_pat
     code, _ = haproof("certify --env my.toml --chaos lab -m own_drill -q")
     record = read_certificate(tmp_path)
     kept, too_strict = record.own_drills
-    assert (kept.name, kept.verdict) == ("A data node fails", Verdict.PROVEN)
-    assert (too_strict.name, too_strict.verdict) == ("The SQL node fails", Verdict.REFUTED)
+    assert (kept.name, kept.verdict) == ("Own drill: A data node fails", Verdict.PROVEN)
+    assert (too_strict.name, too_strict.verdict) == ("Own drill: The SQL node fails", Verdict.REFUTED)
     assert "5 s" in too_strict.reason.replace("\N{NO-BREAK SPACE}", " ")
     assert (code, record.outcome) == (1, Outcome.NOT_CERTIFIED)
 
