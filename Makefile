@@ -78,13 +78,13 @@ owner: setup ## the guide's file and the existing site in SITE=FOLDER are certif
 	$(if $(SITE),,$(error name a site as docs/backups.md describes it: make owner SITE=FOLDER))
 	$(RUN)/pytest tests/target/test_owner.py; code=$$?; $(RUN)/python -m lab down; exit $$code
 
-own-files: setup ## the installed package runs an owner's feature file, locustfile and three-line file on the lab's target; 20 minutes
+own-files: setup ## the installed package runs an owner's feature file, locustfile and three-line file on the lab's target; 15 minutes
 	$(RUN)/python -m lab down
 	$(RUN)/pytest tests/target/test_owners_files.py; code=$$?; $(RUN)/python -m lab down; exit $$code
 
 home: export HAPROOF_LAB_STATE := /var/lib/haproof-home
 home: export HAPROOF_LAB_RUN := /run/haproof-home
-home: setup ## a site of kubeadm and MariaDB that haproof did not build is drilled, in a lab of its own; 30 minutes
+home: setup ## a site of kubeadm and MariaDB that haproof did not build is drilled, in a lab of its own; 20 minutes
 	$(RUN)/python -m lab down --delete
 	$(RUN)/pytest tests/target/test_home_site.py; code=$$?; $(RUN)/python -m lab down --delete; exit $$code
 

@@ -266,7 +266,8 @@ class Certificate:
             promises = limits.mark_unbuilt(read(file), environment) if environment else read(file)
         for promise in promises:
             limit = design_limits.get(promise.id)
-            related = [scenario for scenario in scenarios if promise.id in scenario.promises]
+            # On a site that haproof did not build, the same drills are evidence for all promises.
+            related = [one for one in scenarios if (one.promises if site else promise.id in one.promises)]
             rows.append(
                 PromiseRecord(
                     promise=promise,

@@ -419,7 +419,7 @@ def check_writes(result: DrillResult, window_s: float = 0.0) -> None:
 @then("the target is whole again by itself")
 def whole_again(result: DrillResult) -> None:
     """The drill only undid its fault, and the target became healthy."""
-    for finding in result.drill_findings:
+    for finding in (*result.drill_findings, *result.unrecovered):
         check_finding(finding)
     if result.redundant_s is None:
         raise Inconclusive("the drill ended before the target was healthy")

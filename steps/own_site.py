@@ -1,7 +1,7 @@
 """A pytest plugin: the scenarios of a site that haproof did not build. They follow from its machines."""
 
 import sys
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -12,9 +12,10 @@ import pytest
 from certificate.output.page import VERDICT
 from certificate.promises import Scenario
 from certificate.pytest_plugin import OWN_SCENARIO, SITE, SITE_SCENARIOS
-from certificate.verdict import CORE, DRILL, classify_error
+from certificate.verdict import CORE, DRILL, classify_error, select_deciding_finding
 from chaos.drills import Drill
-from chaos.existing.drills import NO_USER, create_machine_drills, describe_drills, explain_untested_store
+from chaos.evaluation.drill import DrillResult
+from chaos.existing.drills import API, NO_USER, create_machine_drills, describe_drills, explain_untested_store
 from chaos.existing.report import add_weak_point, format_machine_table, wrap
 from chaos.existing.state import SiteState
 from chaos.planning import DrillNotStarted
@@ -23,17 +24,17 @@ from common.provider_interface import ProviderError
 from common.verdict import Finding, NotTested, Verdict
 from environments.load import EnvironmentInvalid, is_own_site
 from environments.roles import Role
+from environments.site import OTHER, SiteMachine
 from provisioning.action import ActionFailed
 from provisioning.existing.session import SiteSession, open_site
 from provisioning.existing.weak_points import describe_site, explain_one_node
-from steps.drills import OWN_SITE, DrillRunner, Inconclusive, check_finding
+from steps.drills import OWN_SITE, DrillRunner, Inconclusive, check_finding, whole_again
 from steps.own_drills import MODULE, OwnDrillTest
 
 FILE = "any site"  # in place of a feature file's name
 CHECKS_TIMEOUT_S = 30.0
 STATES = pytest.StashKey[Mapping[str, str]]()
 ROWS = pytest.StashKey[dict[str, Path | Finding]]()  # of the table of machines
-PROMISES_BY_ROLE: Mapping[str, tuple[str, ...]] = {Role.CONTROL_PLANE: ("P1", "P2"), Role.WORKER: ("P2",)}
 
 
 @dataclass(frozen=True)
@@ -72,10 +73,15 @@ def list_site_scenarios(session: SiteSession) -> Iterator[SiteScenario]:
         "spread", "The replicas can do without any node", steps, ("acceptance", "P2", "P3"), _check_spread
     )
     for machine, drill in create_machine_drills(session.facts).items():
-        outcome = "Then visitors are served again while it is down", "And the site is whole again by itself"
-        tags = (DRILL, CORE, *PROMISES_BY_ROLE.get(machine.role, ()), "P3", "P12")
+        outcome = "Then visitors are served again while it is down", "And the drill's other limits are kept"
+        tags: tuple[str, ...] = (DRILL, CORE, "P3") if machine.role == OTHER else (DRILL, CORE, "P2", "P3")
         run = partial(_run_drill, machine.name, drill)
         yield SiteScenario(drill.name, drill.description, (f"When {machine.name} is down", *outcome), tags, run)
+    if session.facts.control_planes:
+        steps = ("When each control-plane node in turn is down", "Then the API is back as soon as its design allows")
+        yield SiteScenario("api", "The Kubernetes API during the drills", steps, (DRILL, CORE, "P1"), _check_api)
+    steps = ("When each machine in turn is down", "Then the site is whole again by itself")
+    yield SiteScenario("recovery", "The recovery after the drills", steps, (DRILL, CORE, "P12"), _check_recovery)
     for item_type, noun, promise in (("post", "draft", "P5"), ("upload", "upload", "P7")):
         steps = ("When each machine in turn is down", f"Then no acknowledged {noun} is lost, doubled or changed")
         tags = (DRILL, CORE, promise)
@@ -111,6 +117,41 @@ def _run_drill(machine: str, drill: Drill, session: SiteSession, request: pytest
     finally:
         if (folder / VERDICT).exists():
             rows[machine] = folder
+
+
+def _check_drills(
+    machines: Sequence[SiteMachine], check: Callable[[DrillResult], None], session: SiteSession, drills: DrillRunner
+) -> None:
+    """One part of the drills of these machines; a failure in any of them comes before a missing result."""
+    names = {machine.name: drill.name for machine, drill in create_machine_drills(session.facts).items()}
+    results = {machine.name: drills.done.get(names[machine.name]) for machine in machines}
+    findings = []
+    for name, result in results.items():
+        try:
+            if result:
+                check(result)
+        except (AssertionError, Inconclusive) as error:
+            verdict = Verdict.REFUTED if isinstance(error, AssertionError) else Verdict.INCONCLUSIVE
+            findings.append(Finding(verdict, f"without {name}: {error}"))
+    if findings:
+        check_finding(select_deciding_finding(findings))
+    if untested := [name for name, result in results.items() if not result]:
+        raise NotTested(f"no drill has a result for {', '.join(untested)}")
+
+
+def _check_api(session: SiteSession, request: pytest.FixtureRequest) -> None:
+    """A control plane that cannot do without a node has no time limit; the certificate names that limit."""
+
+    def check(result: DrillResult) -> None:
+        unmeasured = Finding(Verdict.INCONCLUSIVE, "the Kubernetes API was not probed")
+        check_finding(next((one.finding for one in result.services if one.name == API), unmeasured))
+
+    nodes = [machine for machine in session.facts.machines if machine.role == Role.CONTROL_PLANE]
+    _check_drills(nodes, check, session, request.getfixturevalue("drills"))
+
+
+def _check_recovery(session: SiteSession, request: pytest.FixtureRequest) -> None:
+    _check_drills(session.facts.machines, whole_again, session, request.getfixturevalue("drills"))
 
 
 def _check_writes(item_type: str, session: SiteSession, request: pytest.FixtureRequest) -> None:

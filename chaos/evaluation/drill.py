@@ -55,7 +55,7 @@ class DrillResult:
     """The result of a drill; `drill_findings` are about the drill itself, such as a fault that was not injected.
 
     `detected_s`: from the first fault until the target itself reported a change. `redundant_s`: from undoing the faults
-    until all of the target was healthy.
+    until all of the target was healthy. `unrecovered` are about services that did not work even then.
     """
 
     faults: tuple[InjectedFault, ...]
@@ -66,6 +66,7 @@ class DrillResult:
     loss_window_s: float
     drill_findings: tuple[Finding, ...]
     finding: Finding
+    unrecovered: tuple[Finding, ...] = ()
 
 
 def evaluate_record(history: History) -> DrillResult:
@@ -119,6 +120,7 @@ def _evaluate(history: History) -> DrillResult:
         window_s,
         drill_findings,
         _add_broken_promise(finding, by_importance),
+        tuple(measured.unrecovered.values()),
     )
 
 

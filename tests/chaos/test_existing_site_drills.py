@@ -4,12 +4,15 @@ import json
 import shlex
 from dataclasses import replace
 from datetime import datetime
+from types import SimpleNamespace
 
 import pytest
 
 from certificate.record import Record
 from chaos.drills import Drill, FaultStep
+from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import write_report
+from chaos.evaluation.service import ServiceResult
 from chaos.existing import drills, runner
 from chaos.existing.ledger import SiteData
 from chaos.existing.report import format_machine_table
@@ -22,16 +25,19 @@ from chaos.own.drills import load_own_drills
 from chaos.own.feature import FeatureInvalid
 from chaos.record.probe import ProbePlan, run_probe
 from common.poll import poll
-from common.verdict import NotTested, Verdict
+from common.verdict import Finding, NotTested, Verdict
 from nightly.rotation import list_due_drills
 from provisioning.action import ActionFailed
 from provisioning.clients.ssh import Shell
 from provisioning.existing.session import SiteSession, open_site
+from steps.drills import DrillRunner
+from steps.own_site import list_site_scenarios
 from tests.support import site_seams
 from tests.support.existing_site import LOCAL, PASSWORD, make_objects, serve_by_https, serve_site
 from tests.support.lab_client import SECRET, TOKEN, LabClient
 
 ALLOWED = "[chaos]\nallowed = true\nprobes_per_second = 5\n"
+BROKEN = Finding(Verdict.REFUTED, "it did not come back")
 FEATURE = 'Feature: Mine\n  Scenario: Cut\n    When the power of "{}" is cut for {} seconds\n    Then {}\n'
 
 
@@ -134,6 +140,40 @@ def test_site_that_is_back_only_with_a_pulled_plug_fails_and_gets_no_write(site,
     assert "site down" in table
     assert "; weak point: blog/mariadb has only 1 Pod on node2" in " ".join(table.split())
     assert {method for method, _ in site.requests} == {"GET"}
+
+
+def test_outage_of_visitors_breaks_no_promise_about_the_api_or_the_recovery(site, pve):
+    site.module, site.is_up = site_seams.__name__, lambda: pve.runs(101)
+    site.write_file(pve.tables)
+    code, output = site.run("certify", "--chaos=home", "-k", "node1 or api or recovery")
+    record = Record.read(next((site.folder / "out/home").glob("2*")))
+    assert (code, record.outcome) == (1, "not certified"), output
+    assert "2 failed: P2, P3, 1 failed by design: P1, 3 not tested: P5, P7, P12" in record.summary
+    assert record.promises[0].outage_s > 0
+
+
+@pytest.mark.parametrize(
+    ("name", "part"),
+    [
+        ("api", {"services": (ServiceResult(drills.API, (), (), None, 0.0, BROKEN),)}),
+        ("recovery", {"drill_findings": (BROKEN,)}),
+        ("recovery", {"unrecovered": (BROKEN,)}),
+    ],
+)
+def test_api_and_recovery_fail_for_their_own_part_of_a_drill(site, name, part):
+    session = open_site(site.write_file())
+    scenario = next(one for one in list_site_scenarios(session) if one.name == name)
+    runner = DrillRunner(session, "home.toml", 1, site.folder, print)
+    request = SimpleNamespace(getfixturevalue=lambda _: runner)
+    with pytest.raises(NotTested, match="no drill has a result for node1"):
+        scenario.run(session, request)
+    api = ServiceResult(drills.API, (), (), None, 0.0, Finding(Verdict.PROVEN))
+    failed_elsewhere = DrillResult((), (api,), (), None, 1.0, 0.0, (), BROKEN)
+    runner.done.update({f"machine-node{number}": failed_elsewhere for number in (1, 2, 3)})
+    scenario.run(session, request)
+    runner.done["machine-node1"] = replace(failed_elsewhere, **part)
+    with pytest.raises(AssertionError, match="without node1: it did not come back"):
+        scenario.run(session, request)
 
 
 def test_killed_drill_is_healed_while_the_api_is_down(site, pve):

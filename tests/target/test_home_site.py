@@ -201,11 +201,12 @@ def test_timer_on_the_machine_ends_a_network_cut_without_the_healer(owner, site)
 def test_one_replica_on_a_local_volume_fails_for_that_reason(owner, site):
     site.run_step("use_local_volume", "node3")
     owner.await_health()
-    code, output = owner.run("power.toml", "certify", "--chaos", NAME, "-q", "-k", "spread or node3")
+    code, output = owner.run("power.toml", "certify", "--chaos", NAME, "-q", "-k", "spread or node3 or api or recovery")
     reason = "blog/deployment/press has only 1 Pod on node3, and its volume local is on that node's disk"
     record = owner.read_record()
     failed = {one.name: one.reason for one in record.scenarios if one.verdict is Verdict.REFUTED}
     assert (code, record.outcome) == (1, Outcome.NOT_CERTIFIED)
     assert failed.keys() == {"The replicas can do without any node", "The loss of node3"}
     assert all(reason in text for text in failed.values())
+    assert [row.promise.id for row in record.promises if row.verdict is Verdict.REFUTED] == ["P2", "P3"]
     assert "site down" in output
