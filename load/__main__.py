@@ -95,7 +95,8 @@ def run_once(
     from load.run import CoordinatorAddress, read_secret  # noqa: PLC0415
 
     console = Console(stderr=True, highlight=False, soft_wrap=True, markup=False, emoji=False)
-    description = f"{rate:g} visitors per second ({shape}) for {duration / 60:.3g} min"
+    length = f"{duration:g} s" if duration < 60 else f"{duration / 60:.3g} min"
+    description = f"{rate:g} visitors per second ({shape}) for {length}"
     options = campaign.RunOptions(
         _command(), env, to, chaos, workers + remote_workers, visits, out, confirm_host, contact, dry_run, locustfile
     )

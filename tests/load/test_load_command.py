@@ -218,6 +218,7 @@ def test_user_agent_on_the_target_contains_the_administrators_address(session: A
             "run --duration 90",
             ["http://127.0.0.1/", "10 visitors per second (constant) for 1.5 min", "writes on the site"],
         ),
+        ("run --visits read --duration 10", ["(constant) for 10 s to"]),
         ("run --visits read", ["http://127.0.0.1/", "only reads"]),
         ("capacity --start 2", ["http://127.0.0.1/", "from 2 visitors per second", "min", "until the site fails"]),
     ],
