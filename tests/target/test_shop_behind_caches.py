@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import requests
 
+from certificate.pytest_plugin import EXIT_INCONCLUSIVE
 from chaos.page_cache import connect_reader
 from provisioning.session import open_session
 from steps.site.page_cache import find_woocommerce
@@ -36,4 +37,4 @@ def test_shoppers_an_editor_and_a_reader_see_nothing_of_each_other(pytestconfig,
     assert find_woocommerce(connect_reader(environment)), "the scenario would use only its own cart"
 
     code, output = run(say, "pytest", "features", "--no-build", "--env", env, "-k", "shoppers_do_not_share")
-    assert (code, "1 passed" in output) == (0, True)
+    assert (code, "1 passed" in output) == (EXIT_INCONCLUSIVE, True)  # one scenario tests no whole promise
