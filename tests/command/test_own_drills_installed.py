@@ -15,7 +15,8 @@ from certificate.record import Record
 from certificate.verdict import Outcome
 from common.poll import poll
 from common.verdict import Verdict
-from tests.command.test_installed import ROOT, TIMEOUT_S, prefix, run  # noqa: F401 - a fixture
+from tests.command.test_installed import prefix  # noqa: F401 - a fixture
+from tests.support.wheel import ROOT, TIMEOUT_S, run
 
 TITLE = 'Strict <script>alert(1)</script> [/b] ../"x"'
 FEATURE = f"""\
