@@ -1,7 +1,7 @@
 """A pytest plugin: the scenarios of a site that haproof did not build. They follow from its machines."""
 
 import sys
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -119,23 +119,25 @@ def _run_drill(machine: str, drill: Drill, session: SiteSession, request: pytest
             rows[machine] = folder
 
 
-def _check_drills(
-    machines: Sequence[SiteMachine], check: Callable[[DrillResult], None], session: SiteSession, drills: DrillRunner
-) -> None:
-    """One part of the drills of these machines; a failure in any of them comes before a missing result."""
-    names = {machine.name: drill.name for machine, drill in create_machine_drills(session.facts).items()}
-    results = {machine.name: drills.done.get(names[machine.name]) for machine in machines}
+def _get_results(session: SiteSession, request: pytest.FixtureRequest) -> dict[SiteMachine, DrillResult | None]:
+    """The result of each machine's drill in this run; None if it has none."""
+    drills: DrillRunner = request.getfixturevalue("drills")
+    return {machine: drills.done.get(drill.name) for machine, drill in create_machine_drills(session.facts).items()}
+
+
+def _check_drills(results: Mapping[SiteMachine, DrillResult | None], check: Callable[[DrillResult], None]) -> None:
+    """One part of these drills; a failure in any of them comes before a missing result."""
     findings = []
-    for name, result in results.items():
+    for machine, result in results.items():
         try:
             if result:
                 check(result)
         except (AssertionError, Inconclusive) as error:
             verdict = Verdict.REFUTED if isinstance(error, AssertionError) else Verdict.INCONCLUSIVE
-            findings.append(Finding(verdict, f"without {name}: {error}"))
+            findings.append(Finding(verdict, f"without {machine.name}: {error}"))
     if findings:
         check_finding(select_deciding_finding(findings))
-    if untested := [name for name, result in results.items() if not result]:
+    if untested := [machine.name for machine, result in results.items() if not result]:
         raise NotTested(f"no drill has a result for {', '.join(untested)}")
 
 
@@ -146,28 +148,28 @@ def _check_api(session: SiteSession, request: pytest.FixtureRequest) -> None:
         unmeasured = Finding(Verdict.INCONCLUSIVE, "the Kubernetes API was not probed")
         check_finding(next((one.finding for one in result.services if one.name == API), unmeasured))
 
-    nodes = [machine for machine in session.facts.machines if machine.role == Role.CONTROL_PLANE]
-    _check_drills(nodes, check, session, request.getfixturevalue("drills"))
+    results = _get_results(session, request)
+    _check_drills({machine: one for machine, one in results.items() if machine.role == Role.CONTROL_PLANE}, check)
 
 
 def _check_recovery(session: SiteSession, request: pytest.FixtureRequest) -> None:
-    _check_drills(session.facts.machines, whole_again, session, request.getfixturevalue("drills"))
+    _check_drills(_get_results(session, request), whole_again)
 
 
 def _check_writes(item_type: str, session: SiteSession, request: pytest.FixtureRequest) -> None:
     """In the drills of all machines, among which is the one that stores such writes."""
-    facts, done = session.facts, request.getfixturevalue("drills").done
+    results = _get_results(session, request)
     if not session.site.site.user:
         raise NotTested(NO_USER)
     findings = {
-        machine.name: next((one.finding for one in done[drill.name].writes if one.item_type == item_type), None)
-        for machine, drill in create_machine_drills(facts).items()
-        if drill.name in done
+        machine.name: next((one.finding for one in result.writes if one.item_type == item_type), None)
+        for machine, result in results.items()
+        if result
     }
     for name, finding in findings.items():
         if finding and finding.verdict is Verdict.REFUTED:
             check_finding(Finding(finding.verdict, f"without {name}: {finding.reason}"))
-    untested = [m.name for m in facts.machines if findings.get(m.name) != Finding(Verdict.PROVEN)]
+    untested = [m.name for m in results if findings.get(m.name) != Finding(Verdict.PROVEN)]
     if untested:
         raise NotTested(f"no such write was checked while these were down: {', '.join(untested)}")
     if reason := explain_untested_store(session, item_type):
