@@ -26,8 +26,10 @@ from pydantic import (
 
 from common.formats import FORMAT
 from environments import hours
+from environments.page_cache import PageCache as PageCache  # noqa: PLC0414 - its former place
 from environments.roles import Role
 from environments.secret import SecretRef
+from environments.section import Section as Section  # noqa: PLC0414 - its former place
 
 LOG = logging.getLogger(__name__)
 Name = Annotated[str, Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")]
@@ -83,12 +85,6 @@ def _require_file(private_key: SecretRef) -> SecretRef:
     if private_key.path is None:
         raise ValueError("expected file:PATH: ssh reads the key from a file")
     return private_key
-
-
-class Section(BaseModel):
-    """A table of the file; unknown keys are errors."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
 
 class Template(Section):
@@ -511,23 +507,6 @@ class WordPress(Section):
         if "/" in value:
             IPv4Network(value)
         return value
-
-
-class PageCache(Section):
-    """Varnish on each tunnel machine: it stores public pages, and chooses a replica that works (page-cache.md)."""
-
-    origin: Annotated[
-        IPv4Address,
-        Field(
-            description="address from `metallb.range` that MetalLB announces in place of `wordpress.vip`, which one of "
-            "the tunnel machines then has",
-            examples=["172.31.0.110"],
-        ),
-    ]
-    memory_mib: Annotated[
-        int,
-        Field(ge=16, description="memory for pages in each cache; at most half of its machine's", examples=[512]),
-    ] = 256
 
 
 class Mail(Section):
