@@ -121,8 +121,8 @@ def install_packages(name: str, wanted: list[str], *, listed: bool = False) -> N
     apt.packages(name=name, packages=wanted, update=not known, no_recommends=True, **RETRIES)
 
 
-def add_source(name: str, described: AptSourceJob, wanted: str) -> None:
-    """Add an apt source with its key, and update its list if the package `wanted` is not in it."""
+def add_source(name: str, described: AptSourceJob, wanted: str, *more: str) -> None:
+    """Add an apt source with its key, and update its list if the package `wanted` or one of `more` is not in it."""
     files.directory(name="create the directory of apt keys", path="/etc/apt/keyrings", mode="755")
     write_file(f"write the apt key of {name}", f"/etc/apt/keyrings/{described.name}-apt-keyring.asc", described.key)
     write_file(
@@ -130,7 +130,7 @@ def add_source(name: str, described: AptSourceJob, wanted: str) -> None:
         f"/etc/apt/sources.list.d/{described.name}.list",
         render("source.list.j2", source=described),
     )
-    if not host.get_fact(facts.AptListsHave, packages=[wanted]):
+    if not host.get_fact(facts.AptListsHave, packages=[wanted, *more]):
         server.shell(
             name=UPDATE_PACKAGE_LIST.format(name),
             # Only of this source: other packages do not need newer lists.

@@ -14,6 +14,7 @@ CONTAINERD_PACKAGE = "containerd.io"
 KUBELET_DROP_IN = "/etc/systemd/system/kubelet.service.d/20-runtime.conf"
 CERTIFICATES = "haproof-certificates"  # the units that renew them
 KUBERNETES_PACKAGES = ["kubelet", "kubeadm", "kubectl"]
+KUBERNETES_TOOLS = ["cri-tools", "kubernetes-cni"]  # newer packages of kubeadm do not bring crictl
 # The document names the package “pgp”, which Debian 12 does not have; gnupg replaces it.
 PREREQUISITES = ["ca-certificates", "containerd", "curl", "gnupg", "nfs-common"]
 REGISTRIES = ["docker.io", "quay.io", "registry.k8s.io"]
@@ -83,8 +84,8 @@ def container_runtime(job: KubernetesJob) -> None:
 
 def kubernetes_packages(job: KubernetesJob) -> None:
     """Install kubelet, kubeadm and kubectl from the environment's apt source, and hold their version."""
-    add_source("Kubernetes", job.source, "kubelet")
-    install_packages("install Kubernetes packages", KUBERNETES_PACKAGES, listed=True)
+    add_source("Kubernetes", job.source, "kubelet", *KUBERNETES_TOOLS)
+    install_packages("install Kubernetes packages", [*KUBERNETES_PACKAGES, *KUBERNETES_TOOLS], listed=True)
     held = host.get_fact(facts.HeldPackages)
     if missing := [package for package in KUBERNETES_PACKAGES if package not in held]:
         server.shell(name="hold Kubernetes packages", commands=["apt-mark hold " + " ".join(missing)])

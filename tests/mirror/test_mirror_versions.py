@@ -54,6 +54,13 @@ def test_modules_pin_the_versions_that_packages_and_images_claim(versions, parts
     assert set(re.findall(r"git(?:Version|Minor)=(\S+)", parts.KUBERNETES.ldflags)) == reported
 
 
+@pytest.mark.parametrize("parts", [kubernetes_1_36, kubernetes_1_37])
+def test_later_packages_bring_no_more_than_those_of_upstream(parts):
+    depends = {package.name: {each.split()[0] for each in package.depends} for package in parts.PACKAGES.packages}
+    assert depends["kubeadm"] == set()
+    assert depends["kubelet"] == {"iptables", "kubernetes-cni", "mount", "util-linux", "init-system-helpers"}
+
+
 def test_mirror_for_an_upgrade_is_made_of_the_parts_of_the_version_before():
     before, after = (content.recipes(kubernetes=minor)[:-1] for minor in ("1.36", "1.37"))
     added = {"kubernetes-1.37", "etcd-3.7", "images-1.37", "packages-1.37"}

@@ -12,6 +12,8 @@ PACKAGES = {package.name: package for package in (*debs.PACKAGES, *helm.PACKAGES
 IMAGES = {image.name: image for image in images.IMAGES}
 KUBERNETES_PACKAGES = ("kubectl", "kubelet", "kubeadm")
 KUBERNETES_IMAGES = tuple(name for name in IMAGES if name.startswith("kube-"))
+# Upstream's packages of 1.32 and later do not depend on these (kubernetes/release, cmd/krel/templates/latest).
+DROPPED_IN, DROPPED_DEPENDENCIES = (1, 32), frozenset({"conntrack", "cri-tools", "ethtool", "iproute2"})
 
 
 def describe_kubernetes(version: str, released: str) -> GoPrograms:
@@ -23,9 +25,12 @@ def describe_kubernetes(version: str, released: str) -> GoPrograms:
 
 
 def repack(name: str, recipe: GoPrograms, version: str) -> Package:
-    """The package `name`, with those of its programs that `recipe` has."""
+    """The package `name`, with those of its programs that `recipe` has, and the dependencies of that version."""
     package = PACKAGES[name]
     programs = {path: (recipe.name, each) for path, (_, each) in package.programs.items() if each in recipe.programs}
+    if name in KUBERNETES_PACKAGES and tuple(map(int, version.split(".")[:2])) >= DROPPED_IN:
+        kept = tuple(each for each in package.depends if each.split()[0] not in DROPPED_DEPENDENCIES)
+        package = replace(package, depends=kept)
     return replace(package, version=f"{version}-{versions.PACKAGE_REVISION}", programs=programs)
 
 
