@@ -494,22 +494,17 @@ def test_documentation_lists_every_file_and_service(monkeypatch: pytest.MonkeyPa
         ] == []
 
 
-# Listens on the ports of the API server, etcd's health check, MySQL and a data node. Later connects to the data node.
+# Listens on the ports of MySQL and a data node. Later connects to the data node.
 SERVICES = """
-import http.server, socket, threading, time
-class Health(http.server.BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200 if self.path == "/health" else 404)
-        self.end_headers()
-sockets = [socket.create_server(("127.0.0.1", port)) for port in (6443, 3306, 11860)]
-threading.Thread(target=http.server.HTTPServer(("127.0.0.1", 2381), Health).serve_forever, daemon=True).start()
+import socket
+sockets = [socket.create_server(("127.0.0.1", port)) for port in (3306, 11860)]
 print(flush=True); input()
 sockets.append(socket.create_connection(("127.0.0.1", 11860)))
 print(flush=True); input()
 """
 CHECKS = """
 ip link set lo up
-check() { bash check-control-plane; api=$?; sh check-ndb-sql; echo $api $?; }
+check() { sh check-ndb-sql; echo $?; }
 check
 coproc "$1" -c "$2"
 read <&${COPROC[0]}; check; echo >&${COPROC[1]}
@@ -517,14 +512,20 @@ read <&${COPROC[0]}; check; echo >&${COPROC[1]}
 """
 
 
+@pytest.mark.parametrize("role", [Role.CONTROL_PLANE, Role.WORKER])
+def test_crictl_is_installed_by_name(monkeypatch: pytest.MonkeyPatch, job: Job, role: Role) -> None:
+    host, node = FakeHost(), next(node for node in job.nodes if node.role is role)
+    host.plan_operations(monkeypatch, lambda: kubernetes.prepare(job.model_copy(update={"helm": None}), node))
+    assert "cri-tools" in host.planned["install Kubernetes packages"]["packages"]
+
+
 def test_machine_can_have_virtual_address_while_its_service_works(tmp_path: Path) -> None:
     if subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot create a network namespace")
-    for role in (Role.CONTROL_PLANE, Role.NDB_SQL):
-        (tmp_path / f"check-{role}").write_text(texts.render(f"check-{role}.j2"))
+    (tmp_path / "check-ndb-sql").write_text(texts.render("check-ndb-sql.j2"))
     command = ["unshare", "--net", "bash", "-c", CHECKS, "bash", sys.executable, SERVICES]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=30, check=False)
-    assert result.stdout.splitlines() == ["1 1", "0 1", "0 0"], result.stderr
+    assert result.stdout.splitlines() == ["1", "1", "0"], result.stderr
 
 
 def test_virtual_address_is_shared_by_machines_of_its_role() -> None:
