@@ -294,6 +294,12 @@ class AptSource(Section):
         tuple[str, ...], Field(description="components of the suite; none for a flat repository")
     ] = ()
 
+    @property
+    def index_url(self) -> str:
+        """The address of the folder with `InRelease`, without a final slash (sources.list(5))."""
+        folder = self.suite.removeprefix("./") if self.suite.endswith("/") else f"dists/{self.suite}"
+        return f"{str(self.url).rstrip('/')}/{folder.strip('/')}".rstrip("/")
+
     @model_validator(mode="after")
     def _is_protected(self) -> Self:
         """Root installs these packages: an attacker who replaces the key on its way controls the machines."""

@@ -1,20 +1,24 @@
-"""Warns of apt keys that expire soon, and stops a build that needs an expired one before it creates machines."""
+"""Warns of apt keys that expire soon, and stops a build that needs one that apt refuses before it creates machines."""
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
+
+import requests
 
 from environments.model import AptSource, Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.preparation import NodesPrepared
-from provisioning.nodes.key_expiry import read_expiry
+from provisioning.nodes.key_expiry import read_expiry, read_signing_time
 from provisioning.nodes.texts import UPDATE_PACKAGE_LIST
 from provisioning.target.survey import NDB_ROLES
 
 LOG = logging.getLogger(__name__)
 NOTICE = timedelta(days=30)
+DEBIAN_WITH_SQV = 13  # from this release on, apt accepts what a key signed before it expired
 
 
 @dataclass(frozen=True)
@@ -25,6 +29,17 @@ class UsedSource:
     section: str
     source: AptSource
     machines: tuple[Machine, ...] = ()
+    debian: int = 12  # the release on these machines
+
+    def outlives(self, expiry: datetime) -> bool:
+        """Whether apt accepts the source after its key's `expiry`. If this computer cannot read it, apt decides."""
+        if self.debian < DEBIAN_WITH_SQV:
+            return False
+        try:
+            signed = read_signing_time(requests.get(f"{self.source.index_url}/InRelease", timeout=15).text)
+        except requests.RequestException:
+            return True
+        return signed is None or signed < expiry
 
     def describe(self, expiry: datetime, now: datetime) -> str:
         """When the key expires."""
@@ -51,21 +66,22 @@ class UsedSource:
 
 def list_sources(environment: Environment) -> Iterator[UsedSource]:
     """The apt sources of the environment file."""
-    yield UsedSource("Kubernetes", "kubernetes", environment.kubernetes.packages, tuple(environment.cluster_machines))
+    used = partial(UsedSource, debian=environment.hypervisor.template.debian)
+    yield used("Kubernetes", "kubernetes", environment.kubernetes.packages, tuple(environment.cluster_machines))
     if runtime := environment.kubernetes.containerd:
-        yield UsedSource("containerd", "kubernetes.containerd", runtime.packages, tuple(environment.cluster_machines))
+        yield used("containerd", "kubernetes.containerd", runtime.packages, tuple(environment.cluster_machines))
     roles = (*NDB_ROLES, Role.NFS) if environment.backup else NDB_ROLES  # the file server runs mysqldump
-    yield UsedSource("MySQL", "ndb", environment.ndb.packages, environment.with_role(*roles))
+    yield used("MySQL", "ndb", environment.ndb.packages, environment.with_role(*roles))
     if environment.helm:
-        yield UsedSource("Helm", "helm", environment.helm.packages, (environment.first_control_plane,))
+        yield used("Helm", "helm", environment.helm.packages, (environment.first_control_plane,))
     if environment.edge:
-        yield UsedSource("cloudflared", "edge", environment.edge.packages, environment.with_role(Role.TUNNEL))
+        yield used("cloudflared", "edge", environment.edge.packages, environment.with_role(Role.TUNNEL))
 
 
 def require_valid_key(source: UsedSource, key: str, machine: Machine) -> None:
-    """Raise ActionFailed if `key`, which a new machine needs, has expired."""
+    """Raise ActionFailed if `key`, which a new machine needs, has expired and apt would refuse its source."""
     expiry, now = read_expiry(key), datetime.now(UTC)
-    if expiry and expiry <= now:
+    if expiry and expiry <= now and not source.outlives(expiry):
         raise source.refuse(expiry, now, [machine])
 
 
@@ -81,15 +97,17 @@ class PackageKeysChecked:
     name: str = "package keys checked"
 
     def pending(self) -> Sequence[str]:
-        """No lines; raises ActionFailed if the build needs an expired key, and logs a warning for others."""
+        """No lines; raises ActionFailed if the build needs a key that apt refuses, and logs a warning for others."""
         now, keys = self.read_clock(), self.prepared.package_keys
         for source in list_sources(self.prepared.environment):
             expiry = read_expiry(keys[source.name.lower()])
             if expiry is None or expiry - now > NOTICE:
                 continue
-            if expiry <= now and (machines := self._list_blocked(source)):
-                raise source.refuse(expiry, now, machines)
             effect = "without it, no machine can be added, replaced or restored; running ones go on"
+            if source.debian >= DEBIAN_WITH_SQV and (now < expiry or source.outlives(expiry)):
+                effect = f"Debian {source.debian} still installs what was signed before; for later packages,"
+            elif expiry <= now and (machines := self._list_blocked(source)):
+                raise source.refuse(expiry, now, machines)
             LOG.warning("%s\n  %s\n  %s", source.describe(expiry, now), effect, source.remedy)
         return []
 

@@ -1,4 +1,4 @@
-"""Reads the expiry date of an OpenPGP public key (RFC 9580), also on a computer without GnuPG.
+"""Reads the expiry date of an OpenPGP public key and the date of a signature (RFC 9580), without GnuPG.
 
 It verifies no signature: apt does that on the machines.
 """
@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from math import inf
 
 BLOCK = re.compile(r"-----BEGIN PGP PUBLIC KEY BLOCK-----(.*?)-----END", re.DOTALL)
+SIGNATURE_BLOCK = re.compile(r"^-----BEGIN PGP SIGNATURE-----(.*?)-----END", re.DOTALL | re.MULTILINE)
 BASE64_LINE = re.compile(r"^[A-Za-z0-9+/]+=*(?=\s*$)", re.MULTILINE)
 SIGNATURE, PRIMARY_KEY, SUBKEY = 2, 6, 14  # types of packets
 CREATED, LIFETIME, ISSUER, FLAGS, ISSUER_FINGERPRINT = 2, 9, 16, 27, 33  # types of a signature's subpackets
@@ -40,11 +41,28 @@ class KeyPart:
 def read_expiry(armored: str) -> datetime | None:
     """When the last key in the text that can sign expires; None if one never does, or if the text cannot be read."""
     try:
-        packets = b"".join(base64.b64decode("".join(BASE64_LINE.findall(block))) for block in BLOCK.findall(armored))
+        packets = _decode(BLOCK, armored)
         expires = max((part.expires for part in _list_parts(packets) if part.signs), default=inf)
     except (ValueError, IndexError):
         return None
     return None if expires == inf else datetime.fromtimestamp(expires, UTC)
+
+
+def read_signing_time(armored: str) -> datetime | None:
+    """When a text such as apt's `InRelease` was first signed; None if it has no signature that can be read."""
+    try:
+        times = [
+            int.from_bytes(dict(_split_subpackets(body[6 : 6 + int.from_bytes(body[4:6])]))[CREATED][:4])
+            for kind, body in _split_packets(_decode(SIGNATURE_BLOCK, armored))
+            if kind == SIGNATURE and body[0] == VERSION
+        ]
+    except (ValueError, LookupError):
+        return None
+    return datetime.fromtimestamp(min(times), UTC) if times else None
+
+
+def _decode(blocks: re.Pattern[str], armored: str) -> bytes:
+    return b"".join(base64.b64decode("".join(BASE64_LINE.findall(block))) for block in blocks.findall(armored))
 
 
 def _list_parts(packets: bytes) -> list[KeyPart]:

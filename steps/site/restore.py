@@ -17,7 +17,7 @@ from common.verdict import NotApplicable
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
 from provisioning.actions.machines import MachineContext, list_creation_actions
-from provisioning.actions.package_keys import UsedSource, require_valid_key
+from provisioning.actions.package_keys import list_sources, require_valid_key
 from provisioning.actions.preparation import apt_source
 from provisioning.backup.restore import (
     BackupDamaged,
@@ -145,7 +145,8 @@ def restore(
 def build(target: Session, spare: SpareMachine) -> None:
     """Create the machine with the build's own actions, and install what a site needs."""
     source = apt_source("mysql", target.environment.ndb.packages, target.state)
-    require_valid_key(UsedSource("MySQL", "ndb", target.environment.ndb.packages), source.key, spare.machine)
+    (used,) = (used for used in list_sources(target.environment) if used.section == "ndb")
+    require_valid_key(used, source.key, spare.machine)
     context = MachineContext(spare.environment, (spare.machine,), target.hypervisor, spare.shell)
     for action in list_creation_actions(context):
         if action.pending():

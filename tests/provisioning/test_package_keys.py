@@ -9,6 +9,7 @@ from provisioning.action import ActionFailed, BuildFailed
 from provisioning.actions.package_keys import PackageKeysChecked, UsedSource, require_valid_key
 from provisioning.nodes.key_expiry import read_expiry
 from tests.support.memory_target import MemoryTarget, build
+from tests.support.web_files import serve_files
 
 # Until 2024-11-02, then extended to 2026-12-29, then certified by another key. It has all three signatures.
 EXTENDED = """\
@@ -60,6 +61,32 @@ QGQBAMYFs69+8fjZ37UehtwAPwnGRkSqYGQzCzN3jC9nd6iuAP9NrrVkLGDvxxyG
 d3ATtzdEoY+d7Jfl59yFVhkX3wdoCw==
 =YIeQ
 -----END PGP PUBLIC KEY BLOCK-----
+"""
+SIGNED_ON_DECEMBER_1 = """\
+-----BEGIN PGP SIGNED MESSAGE-----
+Hash: SHA256
+
+Suite: stable
+-----BEGIN PGP SIGNATURE-----
+
+iHUEARYIAB0WIQRQKziILTN7SNsxk3VbVyTmgjaKQAUCaw4OAAAKCRBbVyTmgjaK
+QBAAAQD4tAwvIsdupe2GWb+sYPpvHdYz16njLkqLtpsY5tX9hwD+Nh4nnaxQYB7a
+VxVdM9n3QB88fp57wIwxQovOJx+Vhg0=
+=suc8
+-----END PGP SIGNATURE-----
+"""
+SIGNED_ON_DECEMBER_30 = """\
+-----BEGIN PGP SIGNED MESSAGE-----
+Hash: SHA256
+
+Suite: stable
+-----BEGIN PGP SIGNATURE-----
+
+iHUEARYIAB0WIQRQKziILTN7SNsxk3VbVyTmgjaKQAUCazRJgAAKCRBbVyTmgjaK
+QFw8AQDr9YGsWEgIUW8F7Er++kTuPJ3v1yfiQLQvVjkfGEjFFAEAy+i+iL5W/m5O
+5F/IbgjOnxLmUVZMc5dWHNavqp2UwAA=
+=aNjk
+-----END PGP SIGNATURE-----
 """
 
 
@@ -118,6 +145,32 @@ def test_expired_key_stops_only_a_new_machine_that_needs_it(environment, caplog,
     plan = [f"{machine}: write /etc/hosts"]
     assert check(environment, "2026-12-29", existing=environment.machines, plan=plan, source=source) == []
     assert "expired on 2026-12-29" in caplog.text
+
+
+@pytest.mark.parametrize(("suite", "folder"), [("/", ""), ("./", ""), ("trixie", "/dists/trixie")])
+@pytest.mark.parametrize(
+    ("debian", "index", "is_refused"),
+    [
+        (12, SIGNED_ON_DECEMBER_1, True),
+        (13, SIGNED_ON_DECEMBER_1, False),
+        (13, SIGNED_ON_DECEMBER_30, True),
+        (13, 503, False),
+    ],
+    ids=["12", "13, signed in time", "13, signed too late", "13, unknown"],
+)
+def test_expired_key_is_refused_only_where_apt_refuses_it(
+    environment, caplog, suite, folder, debian, index, is_refused
+):
+    with serve_files({f"/deb{folder}/InRelease": index}) as url:
+        environment = environment.model_copy(deep=True)
+        vars(environment.hypervisor.template).update(debian=debian)
+        vars(environment.kubernetes.packages).update(url=f"{url}/deb", suite=suite)
+        if is_refused:
+            with pytest.raises(ActionFailed, match="expired on 2026-12-29"):
+                check(environment, "2027-01-01")
+        else:
+            assert check(environment, "2027-01-01") == []
+            assert "Debian 13 still installs what was signed before" in caplog.text
 
 
 def test_expired_key_of_another_role_stops_no_new_machine(environment):
