@@ -34,6 +34,9 @@ class Site(Section):
     workload: Annotated[
         str | None, Field(description="`NAMESPACE/deployment/NAME`, if the image is not called wordpress")
     ] = None
+    database: Annotated[
+        str | None, Field(pattern=r"^[\w.:\[\]-]+$", description="host of the database, if the Pods do not show it")
+    ] = None
     probe: Annotated[str | None, Field(pattern=r"^/[!-~]*$", description="path to request instead of pages")] = None
 
     @field_validator("url")

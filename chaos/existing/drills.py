@@ -1,13 +1,13 @@
 """The drills of a site that haproof did not build: each machine is down once. Changes nothing."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from certificate.output.evidence import slug
-from chaos.drills import EDITORS, Drill, FaultStep
+from chaos.drills import EDITORS, BudgetContext, Drill, FaultStep
 from chaos.faults import scripts
 from chaos.faults.cutoff import BY_HAND, ISOLATION
-from chaos.faults.kinds import KINDS, FaultKind, HypervisorFault, ShellFault
+from chaos.faults.kinds import KINDS, FaultKind, HypervisorFault, ShellFault, get_kind
 from chaos.faults.selection import RoleSnapshot, TargetUnavailable
 from chaos.own.sentences import match_sentence
 from chaos.planning import PlannedFault, count_machines_down, select_targets
@@ -42,12 +42,15 @@ def compute_takeover(facts: SiteFacts) -> Budget:
     return Budget(parts, takeover=True)
 
 
-def create_machine_drills(facts: SiteFacts) -> dict[SiteMachine, Drill]:
-    """A drill for each machine. Its fault ends early if the site does without the machine."""
+def _compute_machine_budgets(facts: SiteFacts) -> dict[str, Budget]:
     takeover = compute_takeover(facts)
     budgets = dict.fromkeys(VISITORS, takeover) | dict.fromkeys(EDITORS, replace(takeover, takeover=False))
-    if not explain_weak_control_plane(facts):
-        budgets[API] = takeover
+    return budgets if explain_weak_control_plane(facts) else budgets | {API: takeover}
+
+
+def create_machine_drills(facts: SiteFacts) -> dict[SiteMachine, Drill]:
+    """A drill for each machine. Its fault ends early if the site does without the machine."""
+    takeover, budgets = compute_takeover(facts), _compute_machine_budgets(facts)
     return {
         machine: Drill(
             f"machine-{slug(machine.name)}",
@@ -123,8 +126,15 @@ def fit_own_drill(drill: Drill, facts: SiteFacts, services: Collection[str]) -> 
             raise NotTested(f"“{sentence.text}”: {advice}")
     limits_s = tuple((service, limit_s) for service, limit_s in drill.limits_s if service in services)
     budget = outage_until_restart(drill.hold_s, recovery=full_recovery(Timers(node_grace_s=facts.node_grace_s)).total_s)
-    budgets: Mapping[str, Budget] = dict.fromkeys((*VISITORS, *EDITORS, *dict(limits_s)), budget)
-    return replace(drill, budgets=lambda _: budgets, limits_s=limits_s, loss_window_s=0.0)
+    budgets = dict.fromkeys((*VISITORS, *EDITORS, *dict(limits_s)), budget)
+
+    def compute_budgets(context: BudgetContext) -> dict[str, Budget]:
+        """While one machine is down, the limits of its built-in drill apply too."""
+        is_alike = len(context.targets) == 1 and get_kind(drill.steps[0].fault).takes_down
+        built_in = _compute_machine_budgets(facts) if is_alike else {}
+        return budgets | {name: min(own, budget, key=lambda one: one.total_s) for name, own in built_in.items()}
+
+    return replace(drill, budgets=compute_budgets, limits_s=limits_s, loss_window_s=0.0)
 
 
 def _remove_keyword(line: str) -> str:
@@ -134,14 +144,14 @@ def _remove_keyword(line: str) -> str:
 def explain_untested_store(session: SiteSession, item_type: str) -> str:
     """Why the drills of all machines may miss what stores each `post` or `upload`; empty if they hit it."""
     site, facts = session.site, session.facts
-    hosts = [volume.server for volume in facts.workload.volumes if not volume.server.endswith(".cluster.local")]
-    if item_type == "post":
-        hosts = [] if facts.database or facts.database_host in ("localhost", "127.0.0.1") else [facts.database_host]
-        if hosts == [""] and not (site.other_machines or site.virtual_addresses):
-            return (
-                "the Pods do not show where the database is; add its machines to other_machines, or its address to "
-                "virtual_addresses"
-            )
+    store = facts.database if item_type == "post" and facts.database else facts.workload
+    hosts = [volume.server for volume in store.volumes if not volume.server.endswith(".cluster.local")]
+    if item_type == "post" and not facts.database and facts.database_host not in ("localhost", "127.0.0.1"):
+        if not facts.database_host:
+            return "the Pods do not show where the database is; name its host in site.database"
+        hosts = [facts.database_host]
+    elif unknown := next((volume for volume in store.volumes if not (volume.server or volume.is_local)), None):
+        return f"the cluster does not show which machines store the volume {unknown.name}"
     for host in hosts:
         if host and host not in site.virtual_addresses and not facts.find_machine(host):
             return (

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from ipaddress import IPv4Address
 from urllib.parse import urlsplit
+from uuid import UUID
 
 from common.duration import parse_duration_s
 from environments.roles import Role
@@ -17,6 +18,7 @@ from provisioning.existing.facts import Pods, SiteFacts, Volume
 CONTROL_PLANE_LABELS = {f"node-role.kubernetes.io/{role}" for role in ("control-plane", "master", "etcd")}
 DATABASE_VARIABLES = ("WORDPRESS_DB_HOST", "WORDPRESS_DATABASE_HOST", "MARIADB_HOST")  # the last two are Bitnami's
 WORKLOAD_KINDS = ("deployment", "statefulset", "daemonset")
+SMBIOS_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 KUBELET_PORT = 10250
 TOLERATION_S = 300.0  # of the admission controller DefaultTolerationSeconds
 LISTED_MAX = 8  # workloads in an error
@@ -39,7 +41,8 @@ def discover(site: OwnSite, cluster: ClusterReader, hypervisor: ProxmoxClient | 
     name = _choose_workload(site, workloads)
     namespace, spec = name.partition("/")[0], workloads[name]["spec"]["template"]["spec"]
     container = next(filter(_is_wordpress, spec["containers"]), spec["containers"][0])
-    host, replicas = _read_database_host(cluster, namespace, container), select_pods(name, pods)
+    host = site.site.database or _read_database_host(cluster, namespace, container)
+    replicas = select_pods(name, pods)
     machines = _list_machines(site, nodes)
     if hypervisor:
         uuids = {node["metadata"]["name"]: node["status"]["nodeInfo"].get("systemUUID", "") for node in nodes}
@@ -166,7 +169,7 @@ def _list_machines(site: OwnSite, nodes: Sequence[Item]) -> list[SiteMachine]:
 def _match_vms(
     site: OwnSite, machines: Sequence[SiteMachine], uuids: Mapping[str, str], hypervisor: ProxmoxClient
 ) -> list[SiteMachine]:
-    """A machine is the VM with its SMBIOS UUID, or else the one with its name. Only VMs with the tag count."""
+    """A machine is the VM with its SMBIOS UUID; without a UUID, the one with its name. Only VMs with the tag count."""
     vms = [vm for vm in hypervisor.vms().values() if not vm.template and not vm.container_on_node]
     tagged = [vm for vm in vms if site.tag in vm.tags]
     smbios = {vm: str(hypervisor.config(vm.vmid).get("smbios1", "")).lower() for vm in tagged if vm.on_node}
@@ -174,9 +177,14 @@ def _match_vms(
     def match(machine: SiteMachine) -> SiteMachine:
         uuid = uuids.get(machine.name, "").lower()
         is_unique = [one.lower() for one in uuids.values()].count(uuid) == 1  # containers show that of their host
-        by_uuid = [vm for vm, text in smbios.items() if is_unique and f"uuid={uuid}" in text.split(",")]
+        # Without SMBIOS, the kubelet reports /etc/machine-id, which has no hyphens. Old firmware swaps bytes.
+        forms = {uuid, str(UUID(bytes_le=UUID(uuid).bytes))} if is_unique and SMBIOS_UUID.fullmatch(uuid) else set()
+        by_uuid = [vm for vm, text in smbios.items() if any(f"uuid={form}" in text.split(",") for form in forms)]
         named = [vm for vm in vms if vm.name.lower() in (machine.name, machine.name.partition(".")[0])]
         found = by_uuid or [vm for vm in named if vm in tagged]
+        if len(found) == 1 and forms and not by_uuid and "uuid=" in smbios.get(found[0], ""):
+            reason = f"VM {found[0].vmid} has its name, but not its UUID; give the tag {site.tag} to the VM with {uuid}"
+            return machine.model_copy(update={"no_vm": reason, "is_barred": True})
         if len(found) == 1:
             return machine.model_copy(update={"vmid": found[0].vmid, "host": found[0].host})
         candidates = found or named

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from certificate.record import Record
-from chaos.drills import Drill, FaultStep
+from chaos.drills import BudgetContext, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import write_report
 from chaos.evaluation.service import ServiceResult
@@ -309,7 +309,9 @@ def test_own_drill_that_demands_what_is_not_measured_is_not_tested(site, then, r
         ("192.0.2.50:3306", 'virtual_addresses = ["192.0.2.50"]', ""),
         ("192.0.2.50:3306", 'virtual_addresses = ["192.0.2.51"]', "192.0.2.50 is none of the machines"),
         ("$(HOST)", "", "the Pods do not show where the database is"),
-        ("$(HOST)", 'virtual_addresses = ["192.0.2.50"]', ""),
+        ("$(HOST)", 'virtual_addresses = ["192.0.2.50"]', "site.database"),
+        ("$(HOST)", 'other_machines = { nas = "192.0.2.50" }', "site.database"),
+        ("$(HOST)", 'site.database = "mariadb"', ""),
     ],
 )
 def test_drafts_are_tested_only_if_the_machines_have_the_database(site, host, line, reason):
@@ -318,6 +320,22 @@ def test_drafts_are_tested_only_if_the_machines_have_the_database(site, host, li
     gaps = [text for text in drills.describe_drills(session) if text.startswith("lost drafts are not tested")]
     assert [reason in text for text in gaps] == [True] * bool(reason)
     assert bool(drills.explain_untested_store(session, "post")) == bool(reason)
+
+
+def test_uploads_on_a_volume_without_a_known_server_are_not_tested(site):
+    site.objects = make_objects(site.port, volume={"csi": {"driver": "example.org"}})
+    assert "the volume data" in drills.explain_untested_store(open_site(site.write_file(user=True)), "upload")
+
+
+@pytest.mark.parametrize("hold_s", [5, 300, 600])
+def test_own_drill_demands_no_less_than_the_built_in_one(site, hold_s):
+    (site.folder / "mine.feature").write_text(FEATURE.format("node3", hold_s, "no acknowledged write is lost"))
+    (own,), state = load_own_drills(site.write_file()), SiteState(open_site(site.write_file()))
+    facts = state.session.facts
+    context = BudgetContext(state.timers(), state.roles(), facts.machines[2:], hold_s)
+    budgets = drills.fit_own_drill(own.drill, facts, drills.EDITORS).budgets(context)
+    assert max(budget.total_s for budget in budgets.values()) <= drills.compute_takeover(facts).total_s
+    assert budgets["public"].takeover == (hold_s > 5)
 
 
 def test_own_drill_with_a_misspelled_node_gets_a_suggestion(site):

@@ -157,5 +157,12 @@ def test_only_vms_with_the_tag_are_machines_by_uuid_or_name(site, tmp_path, monk
     with lab.served() as (port, ca):
         table = f'api_url = "https://127.0.0.1:{port}"\nca = "{ca}"\ntoken_id = "{TOKEN_ID}"\ntoken = "env:PVE_TOKEN"'
         machines = open_site(site.write_file(f"[hypervisor]\n{table}")).facts.machines
+        info = site.objects["/api/v1/nodes"]["items"][1]["status"]["nodeInfo"]
+        info["systemUUID"] = "11111111-2222-3333-4444-555555555555"
+        namesake = open_site(site.write_file(f"[hypervisor]\n{table}")).facts.machines[1]
+        info["systemUUID"] = info["systemUUID"].replace("-", "")
+        without_smbios = open_site(site.write_file(f"[hypervisor]\n{table}")).facts.machines[1]
+    assert (namesake.vmid, namesake.is_barred, without_smbios.vmid) == (0, True, 102)
+    assert "VM 102 has its name, but not its UUID" in namesake.no_vm
     assert [machine.vmid for machine in machines] == [101, 102, 0]
     assert machines[2].no_vm.endswith("qm set 103 --tags 'prod;haproof-home'")
