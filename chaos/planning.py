@@ -16,11 +16,13 @@ from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.placement import place_machines
 from environments.roles import Role
+from environments.target import Target
 from provisioning.session import Session
 
 # Seconds after the planned end of a fault injected over SSH: if it is still there, a timer on the machine undoes it.
 EXPIRES_AFTER_S = 60.0
 INJECTION_S = 10.0  # by so much a hypervisor that stops many machines may prolong a fault
+REFUSED = "refused: "  # starts the reason why a drill that could do harm is not tested
 
 
 class DrillNotStarted(Exception):
@@ -129,7 +131,7 @@ def list_excluded_drills(down_max: int, roles: RoleSnapshot) -> list[str]:
     return names
 
 
-def describe_plan(environment: Environment, rounds: Sequence[Sequence[PlannedFault]]) -> list[str]:
+def describe_plan(environment: Target, rounds: Sequence[Sequence[PlannedFault]]) -> list[str]:
     """Which machines a drill will hit and for how long, one line each."""
     lines = [f"This drill breaks machines of {environment.name} on purpose:"]
     for number, faults in enumerate(rounds):

@@ -1,9 +1,9 @@
 """Permission to change, overload or break a target: its environment allows it, and the command repeats its name."""
 
-from environments.model import Environment
+from environments.target import Target
 
 
-def explain_denial(environment: Environment, named: str) -> str:
+def explain_denial(environment: Target, named: str) -> str:
     """Why `named`, the value of --chaos, gives no permission; empty if it does."""
     if not environment.chaos.allowed:
         return f"chaos.allowed is false in the environment {environment.name}"

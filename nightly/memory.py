@@ -53,14 +53,14 @@ class Memory(Versioned):
     tried: dict[str, datetime] = Field(default_factory=dict)
 
 
-def find_file(environment: Environment) -> Path:
+def find_file(environment: Environment | OwnSite) -> Path:
     """By name and place, not by the target's id: that is unknown while the hypervisor is down."""
     place = environment.place if isinstance(environment, OwnSite) else hash_placement(environment)
     return base() / "nights" / f"{environment.name}-{place}.json"
 
 
 @contextmanager
-def open_memory(environment: Environment) -> Iterator[Memory]:
+def open_memory(environment: Environment | OwnSite) -> Iterator[Memory]:
     """The memory, locked against other runs, and saved at the end. Raises NightError and OSError."""
     file = find_file(environment)
     file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from certificate.record import Record
+from chaos.planning import REFUSED
 from common.verdict import Finding, Gap, Verdict
 from nightly.memory import Message, Problem, Severity
 
@@ -29,6 +30,15 @@ class Results:
         if severity := SEVERITIES.get(finding.verdict):
             self.wrong[subject] = Problem(severity=severity, text=finding.reason, since=self.now)
         elif finding.verdict is Verdict.PROVEN or finding.gap is Gap.NOT_APPLICABLE:
+            self.well.add(subject)
+
+    def add_refusal(self, drill: str, finding: Finding) -> None:
+        """Warn of a drill that was refused as unsafe, until it has another result."""
+        subject, reason = f"{DRILL}{drill}, which was refused", finding.reason.partition(f"not tested: {REFUSED}")[2]
+        if finding.verdict is Verdict.NOT_TESTED and reason:
+            text = f"{DRILL}{drill} is not tested: {reason}"
+            self.wrong[subject] = Problem(severity=Severity.WARNING, text=text, since=self.now)
+        else:
             self.well.add(subject)
 
     def add_record(self, record: Record, open_subjects: Collection[str]) -> None:

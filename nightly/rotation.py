@@ -15,6 +15,7 @@ from common.verdict import NotTested, Verdict
 from environments.hours import Hours
 from environments.model import Environment
 from environments.site import OwnSite
+from environments.target import Target
 from provisioning.existing.session import recall_site
 from steps.forecast import FEATURES
 
@@ -24,14 +25,14 @@ ROUND_S = 300  # beyond its fault, a round of a drill needs a baseline and a rec
 NEVER = datetime.min.replace(tzinfo=UTC)
 
 
-def is_restore_due(environment: Environment, archive: Archive, now: datetime) -> bool:
+def is_restore_due(environment: Target, archive: Archive, now: datetime) -> bool:
     """Once a week; after a failure every night, so that its repair is noticed."""
     last = archive.get_last_result(environment.name, RESTORE_TEST)
     is_recent = last and last.verdict is Verdict.PROVEN and now - last.began < RESTORE_EVERY
     return bool(environment.backup) and not is_recent
 
 
-def read_drill_results(environment: Environment, archive: Archive) -> dict[str, EarlierResult]:
+def read_drill_results(environment: Environment | OwnSite, archive: Archive) -> dict[str, EarlierResult]:
     """The last result of each drill that was ever tested, by a night, a certification or `chaos run`."""
     scenarios = list_scenarios(FEATURES)
     results = {}
@@ -52,7 +53,7 @@ def _list_site_drills(site: OwnSite) -> Iterator[Drill]:
                 yield drill
 
 
-def list_due_drills(environment: Environment, last_run: Mapping[str, datetime], now: datetime) -> list[Drill]:
+def list_due_drills(environment: Environment | OwnSite, last_run: Mapping[str, datetime], now: datetime) -> list[Drill]:
     """The drills that the file permits and that end within its hours; first the one that ran longest ago."""
     declared = environment.nightly.drill_hours
     left = Hours.parse(declared).compute_time_left(now) if declared else timedelta()

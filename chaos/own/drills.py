@@ -48,11 +48,11 @@ def load_own_drills(name_or_file: str) -> list[OwnDrill]:
     path = find_environment(name_or_file)
     files = list_feature_files(path)
     if files and is_own_site(name_or_file):  # only its cluster knows its machines
-        return read_own_drills(files, open_site(name_or_file).environment)
+        return read_own_drills(files, open_site(name_or_file).site)
     return read_own_drills(files, load_environment(path)) if files else []
 
 
-def read_own_drills(files: Sequence[Path], environment: Environment) -> list[OwnDrill]:
+def read_own_drills(files: Sequence[Path], environment: Environment | OwnSite) -> list[OwnDrill]:
     """The drills of these files, in their order; raises FeatureInvalid for the first error."""
     by_name: dict[str, OwnDrill] = {}
     for file in files:
@@ -64,7 +64,7 @@ def read_own_drills(files: Sequence[Path], environment: Environment) -> list[Own
     return list(by_name.values())
 
 
-def _create_drill(scenario: WrittenScenario, environment: Environment) -> Drill:
+def _create_drill(scenario: WrittenScenario, environment: Environment | OwnSite) -> Drill:
     # Only what the file says.
     roles = RoleSnapshot(environment.machines, endpoint="")
     if not isinstance(environment, OwnSite):
@@ -137,7 +137,7 @@ def _read_selector(step: WrittenStep, word: str, roles: RoleSnapshot) -> str:
     return selectors[word]
 
 
-def describe_own_drills(drills: Sequence[OwnDrill], environment: Environment) -> Iterator[str]:
+def describe_own_drills(drills: Sequence[OwnDrill], environment: Environment | OwnSite) -> Iterator[str]:
     """The lines of a plan: what each drill would do, and what in the environment file is in its way."""
     if drills:
         yield f"Your own drills, which run with --chaos {environment.name}:"
