@@ -129,6 +129,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
         "env": [
             *({"name": name, "value": value} for name, value in variables.items()),
             {"name": "WORDPRESS_DB_PASSWORD", "valueFrom": {"secretKeyRef": {"name": SECRET, "key": "password"}}},
+            {"name": "HAPROOF_NODE", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}},
         ],
         "ports": [{"containerPort": 80, "protocol": "TCP", "name": "wordpress"}],
         "startupProbe": STARTUP_PROBE,
