@@ -129,7 +129,16 @@ class Bmc(Section):
     user: Annotated[str, Field(min_length=1, description="user that may switch the power", examples=["haproof"])]
     password: Annotated[SecretRef, Field(description="password of that user", examples=["env:BMC_PASSWORD"])]
     ca: Annotated[
-        str | None, Field(description="CA file for its certificate; the system's CAs if absent", examples=["bmc.pem"])
+        str | None,
+        Field(description="file with its certificate or with its CA; the system's CAs if absent", examples=["bmc.pem"]),
+    ] = None
+    fingerprint: Annotated[
+        str | None,
+        Field(
+            pattern=r"^([0-9a-fA-F]{2}:?){31}[0-9a-fA-F]{2}$",
+            description="SHA-256 of the only certificate that is accepted, whatever its name; it overrides `ca`",
+            examples=["0123456789abcdef" * 4],
+        ),
     ] = None
 
     @field_validator("url")

@@ -5,6 +5,9 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from math import inf
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine
@@ -12,11 +15,14 @@ from provisioning.action import ActionFailed
 from provisioning.actions.hosts import MOVE_TIMEOUT_S
 from provisioning.actions.machines import is_responding
 from provisioning.clients.proxmox import locate_machines
-from provisioning.clients.redfish import OFF, RedfishClient, RedfishError
+from provisioning.clients.redfish import OFF, ON, ControllerBusy, ControllerSilent, RedfishClient, RedfishError
 from provisioning.session import Session
 
 PERSON_TIMEOUT_S = 900  # to walk to a host, and for its boot
 SWITCH_TIMEOUT_S = 60
+RESTORE_TIMEOUT_S = 300  # for several refusals, or for the boot of a host that was switched on already
+ASK_S, RETRY_S, REPEAT_S = 2.0, 5.0, 30.0  # after a read of the state, a refused `On`, and one that may yet take effect
+SETTLE_S = 20.0  # a controller carries out a cut, and reports it, within this time
 SILENT_S = 3.0  # a host that does not respond for so long has lost its power
 
 
@@ -101,20 +107,72 @@ def await_last_response(name: str, responds: Callable[[], bool], timeout_s: floa
     return seen_s
 
 
-def restore_power(environment: Environment, host: str) -> None:
-    """Switch the host on, or wait until a person has done so and it responds; raises ActionFailed."""
-    bmc = connect_bmc(environment, host)
+def cut_power(environment: Environment, host: str, bmc: RedfishClient) -> None:
+    """Returns when the host is silent and its controller reports that it is off; raises ActionFailed."""
 
-    def has_power() -> bool:
-        if bmc is None:
-            return is_up(environment, host)
-        bmc.switch_on()
-        if (state := bmc.power()).endswith(OFF):
-            raise NotYet(state)
+    def is_accepted() -> bool:
+        try:
+            bmc.switch_off()
+        except ControllerBusy:
+            if not bmc.power().endswith(OFF):  # else only the response was lost
+                raise
         return True
 
+    _await_controller(f"power cut of {host}", is_accepted, SWITCH_TIMEOUT_S)
+    await_silence(environment, host, SWITCH_TIMEOUT_S)
+    _await_controller(f"state {OFF} of {host}", lambda: bmc.power() == OFF, SWITCH_TIMEOUT_S)
+
+
+def restore_power(environment: Environment, host: str) -> None:
+    """Switch the host on, or wait until a person has done so and it responds; raises ActionFailed."""
+    responds = partial(is_up, environment, host)
+    if bmc := connect_bmc(environment, host):
+        _await_controller(f"power of {host}", PowerRestorer(bmc, responds).advance, RESTORE_TIMEOUT_S)
+    else:
+        _await_controller(f"power of {host}", responds, PERSON_TIMEOUT_S)
+
+
+@dataclass
+class PowerRestorer:
+    """Switches a host on through a controller that acts late, reports late, and refuses now and then.
+
+    A drill may have died just after it asked for the cut. So `On` counts only after `Off`, or if it lasts for SETTLE_S
+    and the host responds.
+    """
+
+    bmc: RedfishClient
+    responds: Callable[[], bool]
+    read_clock: Callable[[], float] = time.monotonic
+    _was_off: bool = False
+    _on_since_s: float = inf
+    _next_switch_s: float = -inf
+
+    def advance(self) -> bool:
+        """True if the host runs; else does what is due, and raises NotYet or RedfishError."""
+        state, now_s = self.bmc.power(), self.read_clock()
+        self._was_off |= state == OFF
+        self._on_since_s = min(self._on_since_s, now_s) if state == ON else inf
+        if state == ON and (self._was_off or (now_s - self._on_since_s >= SETTLE_S and self.responds())):
+            return True
+        if state == OFF and now_s >= self._next_switch_s:
+            self._next_switch_s = now_s + REPEAT_S
+            try:
+                self.bmc.switch_on()
+            except ControllerBusy as error:
+                self._next_switch_s = self.read_clock() + (REPEAT_S if isinstance(error, ControllerSilent) else RETRY_S)
+                raise
+        raise NotYet(f"{ON}, but the host does not respond" if state == ON else state)
+
+
+def _await_controller(what: str, is_done: Callable[[], bool], timeout_s: float) -> None:
+    def ask() -> bool:
+        try:
+            return is_done()
+        except ControllerBusy as error:
+            raise NotYet(str(error)) from error
+
     try:
-        poll(f"power of {host}", has_power, timeout_s=SWITCH_TIMEOUT_S if bmc else PERSON_TIMEOUT_S, interval_s=2)
+        poll(what, ask, timeout_s=timeout_s, interval_s=ASK_S)
     except DeadlineExceeded as error:
         raise ActionFailed(str(error)) from error
 

@@ -300,8 +300,7 @@ class HostFault(FaultKind):
     def inject_all(self, session: Session, targets: Sequence[FaultTarget]) -> None:
         """Raises ActionFailed if the host still responds, as when the controller is that of another one."""
         if bmc := hosts.connect_bmc(session.environment, self.host):
-            bmc.switch_off()
-            hosts.await_silence(session.environment, self.host, hosts.SWITCH_TIMEOUT_S)
+            hosts.cut_power(session.environment, self.host, bmc)
 
     def heal(self, session: Session, machine: Machine) -> None:
         """Returns when the host has power; raises ActionFailed."""

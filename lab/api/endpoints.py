@@ -9,6 +9,7 @@ import uvicorn
 from fastapi import FastAPI
 
 from common.poll import poll
+from lab.api import quirks
 from lab.api.server import create_server
 from lab.pve.cluster import Wiring
 from lab.pve.hosts import Host, Hosts
@@ -29,7 +30,9 @@ class Endpoints(Wiring):
         single_address: str,
         api_port: int,
         bmc_port: int,
+        with_quirks: bool = False,
     ) -> None:
+        self._with_quirks = with_quirks
         self._hosts = hosts
         self._api, self._bmc, self._tls = api, bmc, tls
         self._single_address, self._api_port, self._bmc_port = single_address, api_port, bmc_port
@@ -63,8 +66,11 @@ class Endpoints(Wiring):
         self._stop(*self._servers, timeout_s=timeout_s)
 
     def _start(self, app: FastAPI, address: str, port: int) -> None:
+        tls = self._tls
+        if self._with_quirks and any((host.name, host.bmc_address) == (quirks.HOST, address) for host in self._hosts):
+            tls = quirks.ensure_factory_certificate(tls[0].parent)
         listening = socket.create_server((address, port))
-        server = create_server(app, listening, *self._tls)  # it closes the socket when it stops
+        server = create_server(app, listening, *tls)  # it closes the socket when it stops
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listening]}, name=address, daemon=True)
         thread.start()
         self._servers[address] = server, thread

@@ -7,9 +7,10 @@ from typing import Any
 
 from fastapi import FastAPI, Request, Response
 from fastapi.concurrency import run_in_threadpool
-from fastapi.responses import JSONResponse
+from fastapi.responses import JSONResponse, RedirectResponse
 from starlette.exceptions import HTTPException
 
+from lab.api import quirks
 from lab.pve.cluster import Cluster
 from lab.pve.hosts import Host
 
@@ -62,10 +63,19 @@ async def _read_reset_type(request: Request) -> str:
     return value
 
 
-def create_app(cluster: Cluster, password: str) -> FastAPI:
+def _report_power(host: Host, its_quirks: quirks.Quirks | None, now_s: float) -> str:
+    """PowerState, which is `On` long before Proxmox VE answers; raises RedfishError."""
+    if its_quirks and its_quirks.is_busy():
+        raise RedfishError(503, "ServiceTemporarilyUnavailable", "The service is busy.", "1")
+    is_late = bool(its_quirks and its_quirks.is_late(now_s))
+    return "Off" if (host.power == "off") != is_late else "On"
+
+
+def create_app(cluster: Cluster, password: str, *, with_quirks: bool = False) -> FastAPI:
     """The service of all BMCs: the address that a request was sent to says which host it means."""
     app = FastAPI(title="haproof lab BMC", openapi_url=None, redirect_slashes=False)
     expected = b"Basic " + base64.b64encode(f"{USER}:{password}".encode())
+    clock, quirks_of = cluster.hosts.clock, {quirks.HOST: quirks.Quirks()} if with_quirks else {}
 
     def authenticate(request: Request) -> Host:
         if not hmac.compare_digest(request.headers.get("authorization", "").encode(), expected):
@@ -95,8 +105,10 @@ def create_app(cluster: Cluster, password: str) -> FastAPI:
         return _resource(f"{ROOT}/", "#ServiceRoot.v1_15_0.ServiceRoot", "Root Service", **properties)
 
     @app.get(SYSTEMS)
-    def systems(request: Request) -> JSONResponse:
-        authenticate(request)
+    @app.get(f"{SYSTEMS}/")
+    def systems(request: Request) -> Response:
+        if authenticate(request).name in quirks_of and request.url.path == SYSTEMS:
+            return RedirectResponse(f"{SYSTEMS}/", 308)  # like iLO 4
         members = {"Members": [{"@odata.id": SYSTEM}], "Members@odata.count": 1}
         return _resource(SYSTEMS, "#ComputerSystemCollection.ComputerSystemCollection", "Systems", **members)
 
@@ -110,7 +122,7 @@ def create_app(cluster: Cluster, password: str) -> FastAPI:
             Id=SYSTEM_ID,
             SystemType="Physical",
             HostName=host.name,
-            PowerState="Off" if host.power == "off" else "On",  # long before Proxmox VE answers
+            PowerState=_report_power(host, quirks_of.get(host.name), clock.now_s()),
             Actions={f"#{ACTION}": {"target": RESET, "ResetType@Redfish.AllowableValues": RESET_TYPES}},
         )
 
@@ -122,6 +134,8 @@ def create_app(cluster: Cluster, password: str) -> FastAPI:
         if switches_on == (host.power != "off"):
             message = f"The system is {'on' if switches_on else 'off'} already."
             raise RedfishError(409, "ResourceInUse", message)
+        if host.name in quirks_of and not quirks_of[host.name].accept(clock.now_s(), switches_on=switches_on):
+            raise RedfishError(400, "ResourceInStandby", "The system is not ready for this reset.")
         await run_in_threadpool(cluster.power_on if switches_on else cluster.power_off, host.name)
         return Response(status_code=204, headers=HEADERS)
 

@@ -1,31 +1,47 @@
 """Reads and switches the power of a host through its management controller, by Redfish (DMTF DSP0266)."""
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 from urllib.parse import urljoin, urlsplit
 
 import requests
 from requests.auth import HTTPBasicAuth
+from tenacity import Retrying, retry_if_exception_type, stop_after_attempt, wait_fixed
 
 from environments.model import Bmc
 from provisioning.action import ActionFailed
+from provisioning.clients import bmc_trust
 
 SYSTEMS = "/redfish/v1/Systems"
 RESET = "#ComputerSystem.Reset"
 ON, OFF = "On", "Off"  # of PowerState; while it changes, it is PoweringOn or PoweringOff
 TIMEOUT_S = 30  # controllers are slow
+READ_ATTEMPTS, PAUSE_S = 3, 2.0
+REDIRECTS_MAX = 5
+NOT_NOW = frozenset({400, 408, 409, 429})  # besides 5xx; iLO and iDRAC refuse a change soon after another one
 
 
 class RedfishError(ActionFailed):
     """A controller does not respond, or refuses; the message says what to check."""
 
 
+class ControllerBusy(RedfishError):
+    """A controller refuses a request that it may accept later."""
+
+
+class ControllerSilent(ControllerBusy):
+    """A controller does not respond; the request may have taken effect."""
+
+
 @dataclass(frozen=True)
 class RedfishClient:
-    """The system that a controller manages. Every method raises RedfishError."""
+    """The system that a controller manages. Every method raises RedfishError; only reads are retried."""
 
     bmc: Bmc
+    timeout_s: float = TIMEOUT_S
+    _pins: list[str] = field(default_factory=list, init=False, compare=False)  # found in `ca`
 
     def power(self) -> str:
         """ON, OFF, or a state between them."""
@@ -60,23 +76,26 @@ class RedfishClient:
         return paths[0]
 
     def _request(self, method: str, path: str, body: dict[str, str] | None = None) -> dict[str, Any]:
-        # Only the path of a link counts, and no redirect: the password goes to no other address.
-        url = urljoin(str(self.bmc.url), f"/{urlsplit(path).path.lstrip('/')}")
-        try:
-            reply = requests.request(
-                method,
-                url,
-                json=body,
-                auth=HTTPBasicAuth(self.bmc.user.encode(), self.bmc.password.reveal().encode()),  # as UTF-8
-                headers={"Accept": "application/json", "OData-Version": "4.0"},
-                verify=self.bmc.ca or True,
-                timeout=TIMEOUT_S,
-                allow_redirects=False,
-            )
-        except requests.exceptions.SSLError as error:
-            raise RedfishError(f"the certificate of {self.bmc.url} is not accepted; set `ca` of that bmc") from error
-        except requests.RequestException as error:
-            raise RedfishError(f"{self.bmc.url} does not answer ({type(error).__name__})") from error
+        retrying = Retrying(
+            stop=stop_after_attempt(READ_ATTEMPTS if method == "GET" else 1),
+            wait=wait_fixed(PAUSE_S),
+            retry=retry_if_exception_type(ControllerBusy),
+            reraise=True,
+        )
+        return retrying(self._request_once, method, path, body)
+
+    def _request_once(self, method: str, path: str, body: dict[str, str] | None) -> dict[str, Any]:
+        for _ in range(REDIRECTS_MAX + 1):
+            # Only the path of a link or a redirect counts: the password goes to no other address.
+            url = urljoin(str(self.bmc.url), f"/{urlsplit(path).path.lstrip('/')}")
+            reply = self._send(method, url, body)
+            if not reply.is_redirect:
+                break
+            path = urljoin(url, reply.headers["Location"])
+            if urlsplit(path).hostname != urlsplit(url).hostname:
+                raise RedfishError(f"{self.bmc.url} redirects to another host, {path}; check `url` of that bmc")
+            if reply.status_code == requests.codes.see_other:  # the request was carried out
+                method, body = "GET", None
         if reply.status_code in (requests.codes.unauthorized, requests.codes.forbidden):
             raise RedfishError(
                 f"{self.bmc.url} refuses {self.bmc.user} ({reply.status_code}); check that user's role, and the "
@@ -84,8 +103,33 @@ class RedfishClient:
             )
         document = _parse(reply)
         if reply.status_code >= requests.codes.multiple_choices:
-            raise RedfishError(f"{method} {url}: {reply.status_code} {_explain(document) or reply.reason}")
+            is_busy = reply.status_code in NOT_NOW or reply.status_code >= requests.codes.server_error
+            kind = ControllerBusy if is_busy else RedfishError
+            raise kind(f"{method} {url}: {reply.status_code} {_explain(document) or reply.reason}")
         return document
+
+    def _send(self, method: str, url: str, body: dict[str, str] | None) -> requests.Response:
+        try:
+            return bmc_trust.send_verified(
+                self.bmc,
+                self._pins[-1] if self._pins else self.bmc.fingerprint,
+                method,
+                url,
+                json=body,
+                auth=HTTPBasicAuth(self.bmc.user.encode(), self.bmc.password.reveal().encode()),  # as UTF-8
+                headers={"Accept": "application/json", "OData-Version": "4.0"},
+                timeout=self.timeout_s,
+            )
+        except requests.RequestException as error:
+            is_tls = isinstance(error, requests.exceptions.SSLError)  # also if a busy controller ends the handshake
+            if not (is_tls and re.search("certificate|fingerprint", str(error), re.IGNORECASE)):
+                raise ControllerSilent(f"{self.bmc.url} does not answer ({type(error).__name__})") from error
+            seen = bmc_trust.read_fingerprint(self.bmc, self.timeout_s)
+            if seen in self._pins or not bmc_trust.is_in_file(self.bmc, seen):
+                kind = RedfishError if seen else ControllerBusy
+                raise kind(bmc_trust.explain_distrust(self.bmc, error, seen)) from error
+        self._pins.append(seen)
+        return self._send(method, url, body)
 
 
 def _parse(reply: requests.Response) -> dict[str, Any]:

@@ -78,10 +78,10 @@ class Site:
 
 
 @contextmanager
-def serve_site(folder, **options) -> Iterator[Site]:
+def serve_site(folder, *, with_quirks=False, **options) -> Iterator[Site]:
     lab = LabCluster(folder, **options)
     lab.put_image("debian-13-genericcloud-amd64.raw")
     (folder / "token").write_text(SECRET)
     (folder / "bmc").write_text(BMC_PASSWORD)
-    with lab.served_hosts() as ca:
+    with lab.served_hosts(with_quirks=with_quirks) as ca:
         yield Site(lab, folder, ca)

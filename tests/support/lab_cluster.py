@@ -55,7 +55,7 @@ class LabCluster(LabClient):
         self.cluster.resize(hosts)
 
     @contextmanager
-    def served_hosts(self) -> Iterator[Path]:
+    def served_hosts(self, *, with_quirks: bool = False) -> Iterator[Path]:
         """Serve each host and each BMC over TLS at a loopback address of its own; yields the CA certificate."""
         addresses = [address for host in create_hosts(NETWORK) for address in (host.address, host.bmc_address)]
         certificate, key, ca = certificates.ensure_certificate(self.paths.state, [SINGLE_ADDRESS, *addresses])
@@ -65,11 +65,12 @@ class LabCluster(LabClient):
             endpoints = Endpoints(
                 self.cluster.hosts,
                 self.app,
-                redfish.create_app(self.cluster, BMC_PASSWORD),
+                redfish.create_app(self.cluster, BMC_PASSWORD, with_quirks=with_quirks),
                 (certificate, key),
                 single_address=SINGLE_ADDRESS,
                 api_port=self.port,
                 bmc_port=self.port,
+                with_quirks=with_quirks,
             )
             with closing(endpoints):
                 endpoints.rewire(lambda: None)
