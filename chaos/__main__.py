@@ -1,8 +1,6 @@
 """`python -m chaos`: run drills, undo leftover faults, evaluate records, and show what is broken."""
 
 import json
-import logging
-import os
 import random
 import subprocess
 import sys
@@ -23,18 +21,18 @@ from certificate.history.archive import Archive
 from certificate.output.evidence import Evidence, make_private
 from certificate.output.redaction import Redactor
 from certificate.verdict import select_deciding_finding
-from chaos.cause import Conclusion, SiteState
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.report import print_result, write_report
 from chaos.existing.drills import EACH_MACHINE, create_machine_drills, plan_fault
-from chaos.existing.report import diagnose_site, format_machine_table, format_status
+from chaos.existing.report import format_machine_table
 from chaos.existing.runner import SiteDrillRun
 from chaos.existing.state import SiteState as ExistingSite
 from chaos.faults.healer import heal_now, start_healer
 from chaos.faults.journal import HealFailed
 from chaos.faults.kinds import KINDS, NoSuchFault, get_kind
 from chaos.faults.selection import CANDIDATES, NoSuchTarget, select_machines, suggest_names
+from chaos.glance import glance_at
 from chaos.maintenance import MAINTENANCE, MaintenanceRun, plan_maintenance
 from chaos.own.drills import load_own_drills
 from chaos.own.feature import FeatureInvalid
@@ -44,10 +42,10 @@ from chaos.record.history import History, HistoryError
 from chaos.runner import DrillRun, build_command, plan_drill
 from chaos.schedule import create_drill, create_schedule, list_data_machines, reduce_schedule
 from chaos.state import UNREACHABLE_ERRORS, TargetState
-from chaos.status import ANSWER_S, CHECKS_MIN_S, diagnose, format_json, get_process_age_s, parts, show
+from chaos.status_command import print_status
 from common.estimate import Durations, WorkEstimate
 from common.formats import FORMAT
-from common.provider_interface import ProviderDown, ProviderError
+from common.provider_interface import ProviderError
 from common.statusline import LINE
 from common.verdict import Finding, NotTested, Verdict
 from environments.load import EnvironmentInvalid, is_own_site
@@ -355,41 +353,13 @@ def heal(env: Env = "lab") -> None:
 
 @app.command()
 def status(env: Env = "lab", as_json: Json = False) -> None:
-    """Say within ten seconds whether the site works, what is broken and what to type. Changes nothing.
+    """Say at once what visitors get, and within a minute what is broken and what to type. Changes nothing.
 
     Exit codes: 0 healthy, 1 the site is down, 2 unknown, 3 it works, but something is broken or was not checked.
     """
-    logging.getLogger().addHandler(logging.NullHandler())  # libraries report each retry to the terminal otherwise
-    try:
-        session = _open_for_status(env) if is_own_site(env) else open_session(env, start=False)
-    except ProviderDown as error:
-        down = Conclusion(SiteState.DOWN, f"The site is down: {error.what}.", (error.command,))
-        sys.stdout.write(format_json(down, {}) if as_json else f"{down.sentence}\n\n    {error.command}\n")
-        raise typer.Exit(SiteState.DOWN.value) from error
-    except (EnvironmentInvalid, ProviderError, *UNREACHABLE_ERRORS) as error:
-        sys.stderr.write(f"{error}\n")
-        sys.stdout.write(format_json(Conclusion(SiteState.UNKNOWN, str(error)), {}) if as_json else "")
-        raise typer.Exit(SiteState.UNKNOWN.value) from error
-    if isinstance(session, SiteSession):
-        answer, states = diagnose_site(session, env, max(ANSWER_S - get_process_age_s(), CHECKS_MIN_S))
-        sys.stdout.write((format_json if as_json else format_status)(answer, states))
-        sys.stdout.flush()
-        os._exit(answer.site.value)
-    answer, checked = diagnose(session, env, max(ANSWER_S - get_process_age_s(), CHECKS_MIN_S))
-    if as_json:
-        sys.stdout.write(format_json(answer, parts(session.environment, checked)))
-    else:
-        show(session.environment, answer, checked, Console())
-    sys.stdout.flush()
-    os._exit(answer.site.value)  # Python's own clean-up takes a busy computer seconds, and checks may still hang
-
-
-def _open_for_status(env: str) -> SiteSession:
-    """The site as it is, or as it was if its cluster or its hypervisor does not respond."""
-    try:
-        return open_site(env, start=False, timeout_s=2)
-    except EnvironmentInvalid:
-        return open_site(env, start=False, recall=True, timeout_s=CHECKS_MIN_S)
+    if not as_json:
+        glance_at(env)
+    print_status(env, as_json=as_json)
 
 
 @app.command(name="judge")

@@ -12,7 +12,18 @@ from pathlib import Path
 from certificate.names import name_role
 from chaos.faults.journal import PendingHeal
 from chaos.record.history import NO_RESPONSE
-from chaos.state import CACHES, DOWN_PREFIX, HEALTHY_STATE, METALLB, NO_ADDRESS, NO_TABLES, NO_TUNNEL, STARTING
+from chaos.state import (
+    CACHES,
+    DOWN_PREFIX,
+    HEALTHY_STATE,
+    METALLB,
+    NO_ADDRESS,
+    NO_TABLES,
+    NO_TUNNEL,
+    STARTING,
+    UNFINISHED,
+    is_late,
+)
 from common.command import spell
 from environments.model import Environment, Machine
 from environments.placement import select_managed
@@ -64,8 +75,8 @@ class MachineReport:
 class Cause:
     """A fault that is not the consequence of another; `commands` repair it.
 
-    It is not `certain` if the only sign is a check without a result: the machine may just be busy. `evidence` has what
-    the part itself said.
+    It is not `certain` if the only sign is a check without a result: the machine may just be busy. Then it is not
+    named as the cause, and its commands are not shown. `evidence` has what the part itself said.
     """
 
     what: str
@@ -118,12 +129,16 @@ class Checks:
 
 @dataclass(frozen=True)
 class Conclusion:
-    """Whether the site works, the sentence that says why, what to type, and what the parts themselves said."""
+    """Whether the site works, the sentence that says why, what to type, and what the parts themselves said.
+
+    Without `is_certain`, no cause was found, and `evidence` says what the checks waited for.
+    """
 
     site: SiteState
     sentence: str
     commands: tuple[str, ...] = ()
     evidence: tuple[str, ...] = ()
+    is_certain: bool = True
 
 
 def spell_build(env: str) -> tuple[str, ...]:
@@ -146,6 +161,7 @@ class Analysis:
         works_inside = checks.states["site"] == HEALTHY_STATE
         # Without a network, a computer cannot resolve names either.
         offline = checks.account.startswith(NO_RESPONSE) and checks.public.startswith((NO_RESPONSE, NO_ADDRESS))
+        offline = offline and not is_late(checks.account)
         if not (checks.power or checks.inside or works_inside):
             return self._conclude_unreachable(offline=offline)
         if len(self._stopped_machines) == len(self.environment.machines):
@@ -155,30 +171,57 @@ class Analysis:
         reported = [*self._find_database_causes(), *self._find_cluster_causes(), *self._find_cache_causes()]
         if checks.public == HEALTHY_STATE:
             return self._conclude_readable(_select_certain([*machines, *edge]) or _select_certain(reported))
-        if works_inside and offline:
+        if checks.public == UNFINISHED and checks.states["site"] in (HEALTHY_STATE, UNFINISHED):
+            return self._conclude_unclear(SiteState.UNKNOWN, "Unknown whether the site works", machines)
+        if works_inside:
+            return self._conclude_down_outside(machines, edge, offline=offline)
+        return self._conclude_down_inside(machines, reported)
+
+    @property
+    def lacks_required_machines(self) -> bool:
+        """Whether visitors get no page, and the hypervisor has said why. No other check can change that answer."""
+        checks = self.checks
+        off = {name for name, power in checks.power.items() if power not in ("running", "starting")}
+        return (
+            UNFINISHED not in (checks.public, checks.states["site"])
+            and checks.public != HEALTHY_STATE
+            and any(group and off.issuperset(m.name for m in group) for group in self._list_required_groups())
+        )
+
+    @property
+    def knows_cause(self) -> bool:
+        """Whether a fault was found; if visitors get no page, one that explains it."""
+        if self.checks.public == HEALTHY_STATE:
+            answer = self.answer()
+            return answer.site is SiteState.REDUCED and answer.is_certain
+        machines = list(self._find_machine_causes())
+        return bool(self._select_deciding(machines) or _select_certain(self.checks.trace.pages))
+
+    def _select_deciding(self, machines: Sequence[Cause]) -> list[Cause]:
+        """Groups without a working machine explain why the site is down; broken machines of other groups do not."""
+        broken = {cause.machine for cause in _select_certain(machines)}
+        deciding = [machine for group in self._list_required_groups() if broken.issuperset(group) for machine in group]
+        return [cause for machine in deciding for cause in machines if cause.machine == machine]
+
+    def _conclude_down_outside(self, machines: Sequence[Cause], edge: Sequence[Cause], *, offline: bool) -> Conclusion:
+        """The site responds at its virtual address, and not at the public host."""
+        if offline:
             sentence = "The site works inside; unknown for visitors: this computer does not reach Cloudflare."
             return Conclusion(
                 SiteState.UNKNOWN, sentence, (f"curl -v https://{self.environment.public_side.public_host}/",)
             )
-        if works_inside:
-            tunnel = [cause for cause in machines if cause.machine and cause.machine.role is Role.TUNNEL]
-            is_cut_off = len(tunnel) == len(self.environment.with_role(Role.TUNNEL))
-            causes = tunnel if is_cut_off else _select_certain(checks.trace.pages) or edge
-            return _conclude_down("The site is down for visitors, and works inside", causes, machines)
-        return self._conclude_down_inside(machines, reported, edge)
+        tunnel = [cause for cause in _select_certain(machines) if cause.machine and cause.machine.role is Role.TUNNEL]
+        is_cut_off = len(tunnel) == len(self.environment.with_role(Role.TUNNEL))
+        causes = tunnel if is_cut_off else _select_certain(self.checks.trace.pages) or edge
+        return self._conclude_down("The site is down for visitors, and works inside", causes, machines)
 
-    def _conclude_down_inside(
-        self, machines: Sequence[Cause], reported: Sequence[Cause], edge: Sequence[Cause]
-    ) -> Conclusion:
+    def _conclude_down_inside(self, machines: Sequence[Cause], reported: Sequence[Cause]) -> Conclusion:
         """The site does not respond at its virtual address either."""
         vip = self.environment.wordpress.vip
         if not self.environment.edge and any(vip in network for network in self._unreached_networks):
-            sentence = f"Unknown whether the site works: {_join_causes(machines)}."
+            sentence = f"Unknown whether the site works: {_join_causes(_select_certain(machines))}."
             return Conclusion(SiteState.UNKNOWN, sentence, _list_commands(machines))
-        # Groups without a working machine explain why the site is down; broken machines of other groups do not.
-        broken = {cause.machine for cause in machines}
-        deciding = [machine for group in self._list_required_groups() if broken.issuperset(group) for machine in group]
-        causes = [cause for machine in deciding for cause in machines if cause.machine == machine]
+        causes = self._select_deciding(machines)
         # The database's own report says more than the error that the site gets from it.
         database, traced = _select_certain(list(self._find_database_causes())), self.checks.trace.pages
         is_lost = any(
@@ -188,7 +231,14 @@ class Analysis:
         causes = causes or (database if is_lost else _select_certain(traced)) or _select_certain(others)
         is_read = set(self.checks.readers.values()) == {HEALTHY_STATE}
         start = "The site is down, apart from stored pages" if is_read else "The site is down"
-        return _conclude_down(start, causes or [*traced, *others] or edge, _select_certain(machines))
+        return self._conclude_down(start, causes or [*traced, *others], machines)
+
+    def _conclude_down(self, start: str, causes: Sequence[Cause], others: Sequence[Cause]) -> Conclusion:
+        if certain := _select_certain(causes):
+            return _conclude(SiteState.DOWN, start, certain, _select_certain(others))
+        got = self.checks.states["site"] if self.checks.public == UNFINISHED else self.checks.public
+        start = f"{start} ({got.removeprefix(NO_RESPONSE)}). No cause was found"
+        return self._conclude_unclear(SiteState.DOWN, start, [*causes, *others])
 
     def _conclude_readable(self, causes: Sequence[Cause]) -> Conclusion:
         """Visitors get the front page; `causes` are the faults of parts."""
@@ -204,6 +254,20 @@ class Analysis:
         if causes:
             start = "The site works, without redundancy" if causes[0].machine else "The site works, with a fault"
             return _conclude(SiteState.REDUCED, start, causes)
+        doubts = [*self.checks.trace.pages, *self.checks.trace.writes]
+        if self._list_unclear() or doubts:
+            return self._conclude_unclear(SiteState.REDUCED, "The site works", doubts)
+        return Conclusion(SiteState.HEALTHY, "The site works; every part is healthy.")
+
+    def _conclude_unclear(self, site: SiteState, start: str, doubts: Sequence[Cause]) -> Conclusion:
+        """Name the checks without a result. What they waited for is evidence, and no cause."""
+        trace = self.checks.trace
+        unclear = self._list_unclear() or (["requests to replicas"] if trace.pages or trace.writes else [])
+        sentence = f"{start}; these checks did not finish: {', '.join(unclear)}." if unclear else f"{start}."
+        evidence = (*_list_whats(doubts)[:EVIDENCE_MAX], *_list_evidence(doubts))
+        return Conclusion(site, sentence, _list_commands(doubts), evidence, is_certain=False)
+
+    def _list_unclear(self) -> list[str]:
         checks = self.checks
         checked = {
             **checks.states,
@@ -211,13 +275,10 @@ class Analysis:
             "Cloudflare": checks.account,
             "administration": checks.access,
         }
+        if checks.public != HEALTHY_STATE:  # the errors of an outage are results
+            checked = {name: state for name, state in checked.items() if is_late(state)}
         unclear = [name for name, state in checked.items() if state != HEALTHY_STATE]
-        unclear += [name for name, inside in checks.inside.items() if inside.unknown]
-        doubts = [*checks.trace.pages, *checks.trace.writes]
-        if unclear or doubts:
-            sentence = f"The site works; these checks did not finish: {', '.join(unclear) or 'requests to replicas'}."
-            return Conclusion(SiteState.REDUCED, sentence, (), (*_list_whats(doubts), *_list_evidence(doubts)))
-        return Conclusion(SiteState.HEALTHY, "The site works; every part is healthy.")
+        return unclear + [name for name, inside in checks.inside.items() if inside.unknown]
 
     def _conclude_unreachable(self, *, offline: bool) -> Conclusion:
         """Neither the hypervisor nor any machine responds."""
@@ -281,8 +342,9 @@ class Analysis:
         environment, checks = self.environment, self.checks
         if checks.states["machines"] == f"{NO_RESPONSE}{TokenRejected.__name__}":
             yield Cause(f"the hypervisor's API rejects the token in {environment.hypervisor.token}", ())
-        elif not checks.power:
-            yield Cause("the hypervisor's API does not respond", (manual.restart_api(environment),))
+        elif not checks.power and checks.states["machines"].startswith(NO_RESPONSE):
+            restart, certain = manual.restart_api(environment), not is_late(checks.states["machines"])
+            yield Cause("the hypervisor's API does not respond", (restart,), certain=certain)
         if unreached := self._unreached_networks:
             routes = tuple(f"ip route get {environment.address(machine)}" for machine in unreached.values())
             yield Cause(f"this computer reaches no machine in {' and '.join(map(str, unreached))}", routes)
@@ -291,7 +353,7 @@ class Analysis:
             cause = self._find_machine_cause(machine)
             if machine.vmid in pending:
                 left = f"a drill has left “{pending[machine.vmid]}” on the {name_role(machine.role)} {machine.name}"
-                cause = Cause(cause.what if cause else left, self._heal_commands, machine)
+                cause = Cause(cause.what if cause and cause.certain else left, self._heal_commands, machine)
             if cause:
                 yield cause
 
@@ -320,7 +382,8 @@ class Analysis:
                 (on_host("pvesm status"), resume),
             ),
             "starting": ("is still starting", ()),  # a reset would start its boot again
-            "running": ("does not respond", (on_host(f"qm reset {machine.vmid}"),)),
+            # Without the hypervisor's answer, it may as well be off, or booting.
+            "running": ("does not respond", (on_host(f"qm reset {machine.vmid}"),) if checks.power else ()),
         }
         what, commands = causes.get(power, (f"is {power}", self._build_commands))
         return Cause(f"{name} {what}", commands, machine)
@@ -339,8 +402,7 @@ class Analysis:
     def _find_service_cause(self, machine: Machine, name: str, report: MachineReport) -> Cause | None:
         """What is wrong on a machine that runs."""
         if report.unknown:
-            look = manual.on_machine(self.environment, machine, "uptime")
-            return Cause(f"{name} {report.unknown}", (look,), certain=False)
+            return Cause(f"{name} {report.unknown}", (), certain=False)
         stopped = {service: state for service, state in report.stopped.items() if not self._is_consequence(service)}
         # systemd already restarts a service that crashes: that helps only after its disk has room again.
         restarted = [service for service, state in stopped.items() if state != CRASHING or report.full]
@@ -397,8 +459,7 @@ class Analysis:
         states = {part: self.checks.states[part] for part in CLUSTER_PARTS if self.checks.states[part] != HEALTHY_STATE}
         if states and all(state.startswith(NO_RESPONSE) for state in states.values()):
             machine = self.environment.first_control_plane
-            restart = manual.on_machine(self.environment, machine, "systemctl restart containerd kubelet")
-            yield Cause(f"the Kubernetes API on {machine.name} does not respond", (restart,), machine, certain=False)
+            yield Cause(f"the Kubernetes API on {machine.name} does not respond", (), machine, certain=False)
             return
         trace = self.checks.trace
         for part, state in states.items():
@@ -419,13 +480,13 @@ class Analysis:
             yield Cause(what, self._build_commands, certain=not states[CACHES].startswith(NO_RESPONSE))
         elif is_well[CACHES] and not is_well[METALLB]:
             what = f"MetalLB's address {environment.service_address} fails ({states[METALLB]}); visitors do not use it"
-            yield Cause(what, self._build_commands)
+            yield Cause(what, self._build_commands, certain=not is_late(states[METALLB]))
         elif is_well[CACHES] and not is_well["site"] and self.checks.public == HEALTHY_STATE:
             restarts = (
                 manual.on_machine(environment, m, "systemctl restart keepalived") for m in environment.cache_machines
             )
             what = f"the page caches work, but the virtual address {environment.wordpress.vip} fails ({states['site']})"
-            yield Cause(what, tuple(restarts))
+            yield Cause(what, tuple(restarts), certain=not is_late(states["site"]))
 
     def _find_public_causes(self) -> Iterator[Cause]:
         """The public side, as Cloudflare's API reports it and as a visitor sees it."""
@@ -442,17 +503,14 @@ class Analysis:
             commands = tuple(manual.on_machine(environment, machine, restart) for machine in running)
             yield Cause(f"Cloudflare has {NO_TUNNEL}, though {CLOUDFLARED} runs", commands, evidence=journal)
         elif checks.public != HEALTHY_STATE:
-            yield Cause(f"https://{host}/ fails ({checks.public})", (f"curl -v https://{host}/",), evidence=journal)
+            what, look = f"https://{host}/ fails ({checks.public})", f"curl -v https://{host}/"
+            yield Cause(what, (look,), certain=not is_late(checks.public), evidence=journal)
         if checks.access != HEALTHY_STATE and not checks.access.startswith(NO_RESPONSE):
             yield Cause(f"the administration is {checks.access}", self._build_commands)
 
 
 def _select_certain(causes: Sequence[Cause]) -> list[Cause]:
     return [cause for cause in causes if cause.certain]
-
-
-def _conclude_down(start: str, causes: Sequence[Cause], others: Sequence[Cause]) -> Conclusion:
-    return _conclude(SiteState.DOWN, start, causes, others)
 
 
 def _conclude(site: SiteState, start: str, causes: Sequence[Cause], others: Sequence[Cause] = ()) -> Conclusion:
@@ -462,7 +520,7 @@ def _conclude(site: SiteState, start: str, causes: Sequence[Cause], others: Sequ
 
 
 def _join_causes(causes: Sequence[Cause]) -> str:
-    what = _list_whats(causes) or ["no check says why"]
+    what = _list_whats(causes)
     more = len(what) - NAMED_MAX
     return ", and ".join(what) if more <= 0 else f"{', '.join(what[:NAMED_MAX])}, and {more} more"
 
@@ -479,4 +537,4 @@ def _list_evidence(causes: Sequence[Cause]) -> tuple[str, ...]:
 
 
 def _list_commands(causes: Sequence[Cause]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(command for cause in causes for command in cause.commands))
+    return tuple(dict.fromkeys(command for cause in _select_certain(causes) for command in cause.commands))

@@ -1,8 +1,7 @@
 """Reads the state of a running target: roles that move between machines, timers, and whether every part is healthy."""
+# ruff: noqa: PLC0414 - the states of the front page are offered here, with those of all other parts
 
 import json
-import socket
-import ssl
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -15,13 +14,18 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from itertools import chain
 from typing import Any
-from urllib.parse import urldefrag, urljoin
 
 from kubernetes.client.exceptions import ApiException
-from requests.utils import requote_uri
 from websocket import WebSocketException
 
 from chaos.faults.selection import RoleSnapshot
+from chaos.front_page import HEALTHY_STATE as HEALTHY_STATE
+from chaos.front_page import NO_ADDRESS as NO_ADDRESS
+from chaos.front_page import NO_TABLES as NO_TABLES
+from chaos.front_page import NO_TUNNEL as NO_TUNNEL
+from chaos.front_page import REDIRECTS_MAX as REDIRECTS_MAX
+from chaos.front_page import VISIT_TIMEOUT_S as VISIT_TIMEOUT_S
+from chaos.front_page import check_public_host, check_site
 from chaos.page_cache import (
     StoredResponse,
     connect_reader,
@@ -32,8 +36,8 @@ from chaos.page_cache import (
 from chaos.record.history import NO_RESPONSE
 from chaos.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
 from common import background
-from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet
+from common.timeouts import is_timeout
 from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.roles import Role
@@ -41,7 +45,6 @@ from provisioning.action import ActionFailed
 from provisioning.actions.addons import SYSTEM_NAMESPACES
 from provisioning.actions.ndb import NdbCluster, has_joined
 from provisioning.actions.site import PROBE_PATH, site_pods, unready_replicas
-from provisioning.clients.access import redirects_to_login
 from provisioning.clients.arp import ROUNDS, find_owners
 from provisioning.clients.kubernetes import (
     REQUEST_TIMEOUT_S,
@@ -53,19 +56,18 @@ from provisioning.clients.kubernetes import (
 )
 from provisioning.clients.pods import read_etcd
 from provisioning.clients.proxmox import Vm, locate_machines, parse_cards, select_own_vms
-from provisioning.clients.public import PublicHost, PublicResponse
-from provisioning.clients.wordpress import INSTALLER, WordPressClient
+from provisioning.clients.public import PublicHost
+from provisioning.clients.wordpress import WordPressClient
 from provisioning.session import Session
 
-VISIT_TIMEOUT_S, REDIRECTS_MAX = 10, 8
 FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for them at its start; later checks use all rounds
 BOOT_S = 120  # a machine with a large disk to check may need so long until it responds
-HEALTHY_STATE, DOWN_PREFIX = "healthy", "down: "
+DOWN_PREFIX = "down: "
+# A request took longer than its own time limit; haproof stopped waiting before the check had ended.
+TIMED_OUT, UNFINISHED = f"{NO_RESPONSE}nothing in time", f"{NO_RESPONSE}the check did not finish"
+VISITS = ("site", "public host")  # parts whose time limit is the patience of visitors, not that of haproof
 STARTING = " (starting)"  # after the name of a database member that has connected, but not joined yet
-NO_TUNNEL, NO_ADDRESS = "no connection to the tunnel", "its name has no address"  # states of the public host
-NO_TABLES = "WordPress finds no tables in its database"  # state of the site and of the public host
 CACHES, METALLB = "page caches", "MetalLB"  # the parts that only a target with a page cache has
-TUNNEL_LOST = 530  # HTTP status that only Cloudflare uses, for its errors 1016 and 1033
 CLOCK_TOLERANCE_S = 10.0  # tolerated difference between the clocks of a node, the hypervisor and this computer
 NDB_TIMERS = (
     "SELECT DISTINCT param_name, config_value FROM ndbinfo.config_params JOIN ndbinfo.config_values"
@@ -80,6 +82,10 @@ NFS_GRACE = (
 
 class UnreadableResponse(Exception):
     """A part of the target returned something that cannot be parsed; the message contains the original error."""
+
+
+class HealthUnknown(NotYet):
+    """No part has reported a problem, but haproof stopped waiting for some."""
 
 
 # Errors that a check may get from a target that is partly down.
@@ -151,6 +157,12 @@ def list_items(list_call: Callable[..., Any]) -> Sequence[Mapping[str, Any]]:
     response = json.loads(list_call(_preload_content=False, _request_timeout=REQUEST_TIMEOUT_S).data)
     items: Sequence[Mapping[str, Any]] = response["items"]
     return items
+
+
+def list_parts(environment: Environment) -> tuple[str, ...]:
+    """The names of the parts of a target that haproof has built, from the machines to the site."""
+    cached = (CACHES, METALLB) if environment.page_cache else ()
+    return ("machines", "nodes", "restarts", "endpoints", "replicas", "add-ons", "database", "site", *cached)
 
 
 def list_moving_addresses(environment: Environment) -> Mapping[Role, IPv4Address]:
@@ -251,6 +263,10 @@ class TargetState:
 
         Every part has its own time limit, of a minute or more; `timeout_s` is one for all of them together.
         """
+        return self._run_checks(self.create_checks(), timeout_s)
+
+    def create_checks(self) -> Mapping[str, Callable[[], str]]:
+        """The check of each part by its name, for `run_check`. What several of them need is read now, and once."""
         vms = background.start(self._vms)
         cluster = background.start(lambda: self.cluster.core)
         pods = background.start(lambda: list_items(cluster.result().list_pod_for_all_namespaces))
@@ -269,10 +285,10 @@ class TargetState:
             "add-ons": lambda: in_cluster(self._addons),
             "database": self._database,
             "site": self._site,
+            CACHES: self._caches,
+            METALLB: self._service,
         }
-        if self.session.environment.page_cache:
-            parts = {**parts, CACHES: self._caches, METALLB: self._service}
-        return self._run_checks(parts, timeout_s)
+        return {name: parts[name] for name in list_parts(self.session.environment)}
 
     def with_one_listing(self) -> "TargetState":
         """The same target for one look at it: its VMs are listed now, and never again. A listing asks every host."""
@@ -314,15 +330,15 @@ class TargetState:
             return HEALTHY_STATE
         public = PublicHost.of(environment.edge)
         request = partial(get_from_wordpress, environment, public, timeout_s=timeout_s)
-        return run_check(partial(_check_public_host, public.name, request))
+        return run_check(partial(check_public_host, public.name, request))
 
     def readers(self, timeout_s: float = VISIT_TIMEOUT_S) -> Mapping[str, str]:
         """What visitors without cookies get `inside` and at the `public` host: a stored front page is enough."""
         environment = self.session.environment
-        ways = {"inside": partial(_check_site, connect_reader(environment))}
+        ways = {"inside": partial(check_site, connect_reader(environment))}
         if environment.edge:
             public = PublicHost.of(environment.edge)
-            ways["public"] = partial(_check_public_host, public.name, partial(public.get, timeout_s=timeout_s))
+            ways["public"] = partial(check_public_host, public.name, partial(public.get, timeout_s=timeout_s))
         return self._run_checks(ways, timeout_s)
 
     def announcer_and_leader(self) -> Mapping[str, str]:
@@ -332,7 +348,7 @@ class TargetState:
 
     def _run_checks(self, parts: Mapping[str, Callable[[], str]], timeout_s: float | None = None) -> Mapping[str, str]:
         checks = {name: partial(run_check, check) for name, check in parts.items()}
-        return background.gather(checks, timeout_s, f"{NO_RESPONSE}nothing within {timeout_s or 0:.0f} s")
+        return background.gather(checks, timeout_s, UNFINISHED)
 
     def _vms(self) -> Mapping[int, Vm]:
         if self.listing:
@@ -396,7 +412,7 @@ class TargetState:
         return f"{DOWN_PREFIX}{', '.join(missing)}" if missing else HEALTHY_STATE
 
     def _site(self) -> str:
-        return _check_site(connect_to_wordpress(self.session.environment))
+        return check_site(connect_to_wordpress(self.session.environment))
 
     def _caches(self) -> str:
         """The caches that do not pass a request on to a replica."""
@@ -404,9 +420,10 @@ class TargetState:
         states = self._run_checks(
             {m.name: partial(_check_replica, connect_to_wordpress(environment, m)) for m in environment.cache_machines}
         )
-        return (
-            "; ".join(f"{name} ({state})" for name, state in states.items() if state != HEALTHY_STATE) or HEALTHY_STATE
-        )
+        wrong = {name: state for name, state in states.items() if state != HEALTHY_STATE}
+        if wrong and all(map(is_late, wrong.values())):
+            return f"{TIMED_OUT} from {', '.join(wrong)}"
+        return "; ".join(f"{name} ({state})" for name, state in wrong.items()) or HEALTHY_STATE
 
     def _service(self) -> str:
         return _check_replica(connect_to_service(self.session.environment))
@@ -433,10 +450,17 @@ class TargetState:
         return self._etcd_members.get(leader, "nobody")
 
 
+def is_late(state: str) -> bool:
+    """Whether a state only says that haproof stopped waiting. The part may be healthy, and this computer slow."""
+    return state.startswith((TIMED_OUT, UNFINISHED))
+
+
 def require_healthy(states: Mapping[str, str]) -> None:
-    """Raise NotYet with the parts that are not healthy."""
-    if unhealthy := [f"{name}: {state}" for name, state in states.items() if state != HEALTHY_STATE]:
-        raise NotYet("; ".join(unhealthy))
+    """Raise NotYet with the parts that are not healthy; HealthUnknown if all of them are late, and none is a visit."""
+    if unhealthy := {name: state for name, state in states.items() if state != HEALTHY_STATE}:
+        is_unknown = all(is_late(state) and name not in VISITS for name, state in unhealthy.items())
+        found = "; ".join(f"{name}: {state}" for name, state in unhealthy.items())
+        raise HealthUnknown(found) if is_unknown else NotYet(found)
 
 
 def run_check(check: Callable[[], str]) -> str:
@@ -446,56 +470,10 @@ def run_check(check: Callable[[], str]) -> str:
     except StoredResponse as error:
         return str(error)
     except (*UNREACHABLE_ERRORS, *MALFORMED_ERRORS) as error:
-        return f"{NO_RESPONSE}{type(error).__name__}"
+        return TIMED_OUT if is_timeout(error) else f"{NO_RESPONSE}{type(error).__name__}"
 
 
 def _check_replica(visitor: WordPressClient) -> str:
     """Request a small PHP file, which needs no database."""
     status = visitor.request("GET", PROBE_PATH, timeout_s=VISIT_TIMEOUT_S).status_code
     return HEALTHY_STATE if status == HTTPStatus.OK else f"HTTP {status}"
-
-
-def _check_site(visitor: WordPressClient) -> str:
-    """Request the front page at the virtual address."""
-
-    def get(path: str) -> tuple[int, str, bytes]:
-        reply = visitor.request("GET", path, timeout_s=VISIT_TIMEOUT_S)
-        return reply.status_code, reply.headers.get("Location", ""), reply.content
-
-    return _check_front_page(visitor.url, get)
-
-
-def _check_public_host(name: str, request: Callable[[str], PublicResponse]) -> str:
-    """Request the front page at the public host."""
-
-    def get(path: str) -> tuple[int, str, bytes]:
-        reply = request(path)
-        return reply.status, reply.header("Location"), reply.body
-
-    try:
-        return _check_front_page(f"https://{name}", get, name)
-    except socket.gaierror:
-        return NO_ADDRESS
-    except ssl.SSLError as error:
-        return f"its certificate: {error.reason}"
-
-
-def _check_front_page(site: str, get: Callable[[str], tuple[int, str, bytes]], public_name: str = "") -> str:
-    """A whole page is healthy, also after redirects; so is a redirect to another site.
-
-    `get` returns the status, the Location header and the body for a path of `site`.
-    """
-    path = "/"
-    for _ in range(REDIRECTS_MAX):
-        status, location, body = get(path)
-        if public_name and redirects_to_login(status, location, public_name):
-            return "Access asks every visitor to log in"
-        if INSTALLER in location:
-            return NO_TABLES
-        if not (location and HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST):
-            return NO_TUNNEL if status == TUNNEL_LOST else explain_incomplete_page(status, body) or HEALTHY_STATE
-        url = requote_uri(urldefrag(urljoin(f"{site}{path}", location)).url)
-        if not url.startswith(f"{site}/"):
-            return HEALTHY_STATE
-        path = url.removeprefix(site)
-    return f"endless redirects, to {path}"

@@ -169,9 +169,13 @@ def status(env: Env = DEFAULT_ENV, as_json: Json = False) -> None:
 
     Exit codes: 0 healthy, 1 the site is down, 2 unknown, 3 it works, but something is broken or was not checked.
     """
-    from chaos.__main__ import status as print_status
+    from chaos.glance import glance_at
 
-    print_status(env, as_json)
+    if not as_json:
+        glance_at(env)
+    from chaos.status_command import print_status
+
+    print_status(env, as_json=as_json)
 
 
 @app.command()

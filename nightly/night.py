@@ -14,6 +14,7 @@ from common.command import spell
 from common.verdict import Finding, Verdict
 from environments.model import Environment
 from environments.permission import explain_denial
+from environments.site import OwnSite
 from nightly import delivery, metrics, rotation
 from nightly.memory import Problem, Severity, open_memory
 from nightly.problems import CHECK, DRILL, Results, compare, write_message
@@ -40,7 +41,7 @@ class Summary:
 class Night:
     """`chaos` is the name on the command line that permits drills. `read_clock` returns the local time."""
 
-    environment: Environment
+    environment: Environment | OwnSite
     commands: Commands
     chaos: str = ""
     read_clock: Callable[[], datetime] = lambda: datetime.now().astimezone()
@@ -112,9 +113,11 @@ class Night:
         times = tried | {name: max(one.began, tried.get(name, one.began)) for name, one in last.items()}
         for drill in rotation.list_due_drills(environment, times, self.read_clock())[:DRILLS_TRIED_MAX]:
             tried[drill.name], finding = self.read_clock(), self.commands.drill(drill.name)
+            results.add_refusal(drill.name, finding)
             if finding.verdict is not Verdict.NOT_TESTED:
                 words = ["run", drill.name, "--env", self.commands.env, "--chaos", environment.name]
-                repeat = f"After a repair: {spell('python -m chaos')} {shlex.join(words)}"
+                when = "After a repair" if finding.verdict is Verdict.REFUTED else "To repeat it"
+                repeat = f"{when}: {spell('python -m chaos')} {shlex.join(words)}"
                 results.well.discard(f"{DRILL}{drill.name}")
                 results.add(f"{DRILL}{drill.name}", Finding(finding.verdict, f"{finding.reason}\n{repeat}"))
                 return

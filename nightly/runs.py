@@ -15,6 +15,7 @@ from common.verdict import Finding, Verdict
 OUT = Path("out/nights")
 # Then `timeout` interrupts a command as Ctrl-C does, which heals faults and writes a certificate.
 TIMEOUT, KILL_AFTER = "3h", "10m"
+TIMEOUT_EXIT_CODE = 124
 LINES_QUOTED = 4
 
 
@@ -68,4 +69,6 @@ class Commands:
                 sys.stderr.write(line)
                 last.extend(filter(None, [line.strip()]))
         said = " ".join(last) or f"it ended with exit code {process.returncode}, and without a result"
+        if process.returncode == TIMEOUT_EXIT_CODE:
+            said = f"haproof stopped it at its own time limit of {TIMEOUT}"
         return max(set(self.folder.glob("[0-9]*")) - before, default=None), said

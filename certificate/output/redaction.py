@@ -9,8 +9,8 @@ from functools import cache, lru_cache
 from html.entities import codepoint2name
 from itertools import groupby
 
-from environments.model import Environment
 from environments.secret import SECRET_LENGTH_MIN, SecretMissing
+from environments.target import Target
 from environments.validation import secret_references
 
 HIDDEN = "(hidden)"
@@ -52,7 +52,7 @@ class Redactor:
         self._hides_secret = lru_cache(10_000)(self._decodes_to_secret)
 
     @classmethod
-    def of(cls, environment: Environment) -> "Redactor":
+    def of(cls, environment: Target) -> "Redactor":
         """For the secrets that the environment refers to and that can be read now."""
         found = []
         for _, reference in secret_references(environment):

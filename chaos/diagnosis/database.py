@@ -17,6 +17,7 @@ from provisioning.target import manual
 
 READ_ONLY_MODE, ACCOUNT_LOCKED = 1836, 3118  # errors that PyMySQL has no name for
 NAMED_MAX, KILLED_MAX = 3, 20
+QUERIES_TIMEOUT_S = 10
 LONG_S = 30  # a client that has had a lock for less may be a backup, for which editors just wait
 # In one connection: MySQL keeps only one free for root. Each row starts with its kind.
 QUERIES = """
@@ -61,7 +62,8 @@ class Server:
 def read_server(database: Database) -> Server | None:
     """The state of an SQL node; None if the site uses another one. Raises Unreachable."""
     script = (
-        f"ip -o address | grep -qF ' {database.address}/' || exit 9; timeout 2 {MYSQL_COMMAND} --force --unbuffered || "
+        f"ip -o address | grep -qF ' {database.address}/' || exit 9; "
+        f"timeout {QUERIES_TIMEOUT_S} {MYSQL_COMMAND} --force --unbuffered || "
         "journalctl -u mysql -n 20 --since -10min --no-pager -q -o cat >&2; "
         f"{READ_CONFIGURED} 2> /dev/null; true"
     )

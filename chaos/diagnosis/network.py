@@ -11,6 +11,7 @@ from provisioning.nodes.job import SYSCTLS
 from provisioning.session import Session
 from provisioning.target import manual
 
+CONNECT_TIMEOUT_S = 4  # with the start of bash on a busy node, and two repeated packets
 RULES_MAX = 3  # that are quoted of each node
 # Rules that drop packets, without those of Kubernetes, its network plugin and the page cache.
 FILTERS = r"""
@@ -36,7 +37,8 @@ class NodeNetwork:
 
 def read_node(session: Session, node: Machine, replicas: Sequence[Replica]) -> NodeNetwork:
     """Connect to each replica from `node`; raises Unreachable."""
-    lines = [f"timeout 1 bash -c ': < /dev/tcp/{one.address}/80' || echo unreached {one.node} &" for one in replicas]
+    connect = f"timeout {CONNECT_TIMEOUT_S} bash -c"
+    lines = [f"{connect} ': < /dev/tcp/{one.address}/80' || echo unreached {one.node} &" for one in replicas]
     lines += [f"sysctl {' '.join(SYSCTLS)} | sed 's/^/setting /'", FILTERS, "wait"]
     return parse_node(session.shell.run(node, "\n".join(lines)).stdout)
 

@@ -2,8 +2,14 @@
 # Variables: SELECTION (of Pods, for crictl), HOSTS, VIP, LIMIT_S and RETRY_S (of requests), ROOT, EDITOR_PHP, PAGE_PHP.
 # It asks the container runtime, so that it works while the Kubernetes API is down.
 
+# By default, crictl gives up after 2 s, and a busy worker would seem to have no replica.
+crictl() {
+    command crictl --timeout "${LIMIT_S}s" "$@"
+}
+
 run_php() {
-    timeout "$1" crictl exec "$container" setpriv --reuid=33 --regid=33 --clear-groups php -r "$2" -- "$ROOT" "$3"
+    timeout "$1" crictl --timeout "$1s" exec "$container" \
+        setpriv --reuid=33 --regid=33 --clear-groups php -r "$2" -- "$ROOT" "$3"
 }
 
 fetch() {

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import wait
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, partial
@@ -16,16 +17,25 @@ from chaos.diagnosis.quotes import select_errors, shorten
 from chaos.diagnosis.replicas import Replica, Stage, read_replicas
 from chaos.page_cache import connect_to_service
 from chaos.record.history import NO_RESPONSE
-from chaos.state import FEW_ARP_ROUNDS, HEALTHY_STATE, MALFORMED_ERRORS, UNREACHABLE_ERRORS, TargetState, list_items
+from chaos.state import (
+    FEW_ARP_ROUNDS,
+    HEALTHY_STATE,
+    MALFORMED_ERRORS,
+    TIMED_OUT,
+    UNREACHABLE_ERRORS,
+    TargetState,
+    list_items,
+)
 from common import background
 from environments.roles import Role
 from provisioning.actions.addons import SYSTEM_NAMESPACES, PoolDeclared
 from provisioning.actions.site import NAME, NAMESPACE, PROBE_PATH, SiteDeclared
-from provisioning.clients.arp import find_owners
+from provisioning.clients.arp import ROUNDS, find_owners
 
 Value = TypeVar("Value")
 # Of the whole time: a request that hangs must leave time to ask the layer behind it.
-REQUEST_SHARE, SAMPLE_SHARE, REQUEST_MAX_S = 0.5, 0.3, 10.0
+REQUEST_SHARE, SAMPLE_SHARE, REQUEST_MAX_S = 0.4, 0.3, 20.0
+EVENTS_WAIT_S = 8.0  # after all requests; they are only evidence, and the API may be down
 SAMPLES_PER_REPLICA = 6  # kube-proxy chooses at random; one of three replicas is then missed once in 1,500 runs
 EVENTS_MAX, EVENTS_AGE = 4, timedelta(minutes=10)
 
@@ -52,7 +62,7 @@ class Tracer:
 
     def trace(self) -> Trace:
         """Where requests fail; layers that do not respond in time are left out."""
-        events = background.start(partial(self._gather, {"nodes": self._list_conditions, "events": self._list_events}))
+        events = [background.start(partial(attempt, read)) for read in (self._list_conditions, self._list_events)]
         announcers = background.start(self._count_announcers)
         is_reached = background.start(self._sample_vip)
         limit_s = min(self.timeout_s * REQUEST_SHARE, REQUEST_MAX_S)
@@ -79,17 +89,24 @@ class Tracer:
         logs = [
             f"log of {one.name}: {line}" for one in replicas if not one.is_running for line in select_errors(one.log)
         ]
+        if not is_complete:
+            silent = (worker.name for worker in workers if worker.name not in found)
+            pages += [Cause(f"{name} has not reported its replicas", (), certain=False) for name in silent]
+        wait(events, min(EVENTS_WAIT_S, self._left_s))
         return Trace(
             describe_editors(running, writes),
             tuple(pages),
             tuple(writes.values()),
-            (*logs, *chain.from_iterable(events.result().values())),
+            (*logs, *chain.from_iterable(one.result() or () for one in events if one.done())),
         )
+
+    @property
+    def _left_s(self) -> float:
+        return max(self.timeout_s - (time.monotonic() - self._started_s), 0)
 
     def _gather(self, work: Mapping[str, Callable[[], Value]]) -> dict[str, Value]:
         """The results that arrive in time."""
-        left_s = max(self.timeout_s - (time.monotonic() - self._started_s), 0)
-        results = background.gather({name: partial(attempt, one) for name, one in work.items()}, left_s, None)
+        results = background.gather({name: partial(attempt, one) for name, one in work.items()}, self._left_s, None)
         return {name: result for name, result in results.items() if result is not None}
 
     def _sample_vip(self) -> bool:
@@ -134,9 +151,9 @@ class Tracer:
     def _explain_database(self, replica: Replica) -> Cause:
         return DatabaseError(self._environment, spell_build(self.env), replica.probe, self._server).explain()
 
-    def _count_announcers(self) -> int | None:
+    def _count_announcers(self, rounds: int = FEW_ARP_ROUNDS) -> int | None:
         vip, machines = self._environment.service_address, self._environment.cluster_machines
-        owners = self._gather({"vip": partial(find_owners, vip, self._session.shell, machines, FEW_ARP_ROUNDS)})
+        owners = self._gather({"vip": partial(find_owners, vip, self._session.shell, machines, rounds)})
         return len(owners["vip"]) if owners else None
 
     def _explain_network(self, replicas: Sequence[Replica], announcers: int | None) -> Cause:
@@ -144,6 +161,8 @@ class Tracer:
         nodes = self._gather(
             {machine.name: partial(read_node, self._session, machine, replicas) for machine in machines}
         )
+        if announcers == 0:  # a busy node may have replied too late
+            announcers = self._count_announcers(ROUNDS)
         return explain_network(self._environment, nodes, announcers)
 
     def _list_drift(self) -> tuple[str, ...]:
@@ -184,4 +203,4 @@ def describe_editors(replicas: Sequence[Replica], causes: Mapping[Replica, Cause
         return "cannot write" + ("" if len(nodes) == len(replicas) else f" on {', '.join(nodes)}")
     if replicas and not causes and all(replica.probe.stage is Stage.DONE for replica in replicas):
         return HEALTHY_STATE
-    return f"{NO_RESPONSE}{'nothing in time' if replicas else 'no replica'}"
+    return TIMED_OUT if replicas else f"{NO_RESPONSE}no replica"

@@ -15,9 +15,8 @@ from environments.model import OtpInbox
 from environments.secret import Secret
 from provisioning.clients.cloudflare import PERMISSION_DENIED, ServiceToken
 from provisioning.clients.public import PublicHost
+from provisioning.clients.public import redirects_to_login as redirects_to_login  # noqa: PLC0414 - its released name
 
-TEAM = re.compile(r"[a-z0-9-]+\.cloudflareaccess\.com")
-LOGIN_PATH = "/cdn-cgi/access/login/"
 SESSION_COOKIE = "CF_Authorization"
 PIN = re.compile(r"\b\d{6}\b")
 # Cloudflare does not document its forms. The PIN's field is called `code`; a field without a type takes text.
@@ -29,14 +28,6 @@ REDIRECTS = 5
 
 class LoginError(Exception):
     """The login returned an unexpected page; the message names it."""
-
-
-def redirects_to_login(status: int, location: str, host: str) -> bool:
-    """Whether a response redirects to the Access login of `host`."""
-    where = urlsplit(location)
-    return status == requests.codes.found and bool(
-        where.scheme == "https" and TEAM.fullmatch(where.hostname or "") and where.path == f"{LOGIN_PATH}{host}"
-    )
 
 
 def refuses_token(public: PublicHost, token: ServiceToken) -> bool:

@@ -1,6 +1,7 @@
 """Requests to the public host, as visitors make them."""
 
 import http.client
+import re
 import socket
 import ssl
 from collections.abc import Mapping
@@ -14,6 +15,8 @@ from requests.adapters import HTTPAdapter
 
 from environments.model import Edge
 
+TEAM = re.compile(r"[a-z0-9-]+\.cloudflareaccess\.com")
+LOGIN_PATH = "/cdn-cgi/access/login/"
 PORT = 443
 TIMEOUT_S = 30
 USER_AGENT = "haproof"  # Cloudflare's Browser Integrity Check, which is on by default, refuses requests without one
@@ -124,3 +127,11 @@ class FixedAddressAdapter(HTTPAdapter):
     def add_headers(self, request: Any, **_: Any) -> None:
         """Set the Host header to the requested name."""
         request.headers["Host"] = urlsplit(request.url).netloc
+
+
+def redirects_to_login(status: int, location: str, host: str) -> bool:
+    """Whether a response redirects to the Access login of `host`."""
+    where = urlsplit(location)
+    return status == requests.codes.found and bool(
+        where.scheme == "https" and TEAM.fullmatch(where.hostname or "") and where.path == f"{LOGIN_PATH}{host}"
+    )

@@ -19,7 +19,8 @@ from provisioning.session import Session
 from steps.assertions import assert_no_failures
 from steps.outlook.units import READ_UNITS, Unit, parse_units
 
-CHECK_TIMEOUT_S = 30
+CHECK_TIMEOUT_S, TIMEOUT_EXIT_CODE = 30, 124
+LATE = "dry-run-timed-out"
 OWN_DROP_INS = ("10-kubeadm.conf", "20-runtime.conf", "haproof-page-cache.conf")
 NODE_FILES = ("/etc/kubernetes/kubelet.conf", "/var/lib/kubelet/pki/kubelet-client-current.pem")
 ETCD_FILE = "/var/lib/etcd/member/snap/db"
@@ -80,7 +81,9 @@ def build_check_script(unit: Unit) -> str:
     if unit.command and (dry_run := DRY_RUNS.get(PurePosixPath(unit.command[0]).name)):
         command = shlex.join(["setpriv", f"--reuid={unit.user}", *unit.command, *dry_run.arguments])
         accepted = f' echo "$said" | grep -q {shlex.quote(dry_run.says)} ||' if dry_run.says else ""
-        lines.append(f'said=$(timeout {CHECK_TIMEOUT_S} {command} 2>&1) ||{accepted} echo "${{said:-no message}}"')
+        late = f"{{ [ $? = {TIMEOUT_EXIT_CODE} ] && echo {LATE}; }}"
+        run = f"said=$(timeout {CHECK_TIMEOUT_S} {command} 2>&1)"
+        lines.append(f'{run} || {late} ||{accepted} echo "${{said:-no message}}"')
     return f"{{ {'; '.join(lines)}; }} < /dev/null | tail -n 40 | sed 's/^/{unit.name} /'"
 
 
@@ -93,10 +96,14 @@ def build_changes_script(unit: Unit) -> str:
 
 
 def check_services(target: Session, machine: Machine, outlook: Outlook) -> Iterator[str]:
-    """Failures for services that would not start; warns of drop-ins. Raises ActionFailed."""
+    """Failures for services that would not start; warns of drop-ins. Raises ActionFailed and TimeoutError."""
     names = [*chain.from_iterable(list_units(target.environment, machine.role)), "ssh"]
     units = parse_units(target.shell.check(machine, READ_UNITS.format(units=" ".join(names))))
     output = target.shell.check(machine, "\n".join(map(build_check_script, units))).splitlines()
+    late = [unit.name for unit in units if f"{unit.name} {LATE}" in output]
+    output = [line for line in output if not line.endswith(LATE)]
+    if late and not output:
+        raise TimeoutError(f"the dry run of {', '.join(late)} on {machine.name} took more than {CHECK_TIMEOUT_S} s")
     for unit in units:
         if errors := select_errors(line.partition(" ")[2] for line in output if line.startswith(f"{unit.name} ")):
             changed = ", ".join(target.shell.check(machine, build_changes_script(unit)).split())
@@ -113,7 +120,11 @@ def check_services(target: Session, machine: Machine, outlook: Outlook) -> Itera
 def services_would_start(machines: tuple[Machine, ...], target: Session, outlook: Outlook) -> None:
     """Reads the units' files, also those that systemd has not loaded yet."""
     failures: dict[str, list[str]] = {}
-    in_parallel(machines, lambda machine: failures.update({machine.name: [*check_services(target, machine, outlook)]}))
+    try:
+        in_parallel(machines, lambda one: failures.update({one.name: [*check_services(target, one, outlook)]}))
+    except TimeoutError:
+        if not any(failures.values()):  # a slow machine does not hide the failure of another
+            raise
     assert_no_failures(failures)
 
 

@@ -4,7 +4,7 @@ import pytest
 from pytest_bdd import then
 
 from chaos.diagnosis.trace import Tracer
-from chaos.state import HEALTHY_STATE, TargetState
+from chaos.state import HEALTHY_STATE, TargetState, is_late
 from common.poll import NotYet, poll
 from provisioning.session import Session
 
@@ -22,7 +22,9 @@ def people_are_served(target: Session, pytestconfig: pytest.Config) -> None:
         found = [line for cause in causes for line in (cause.what, *cause.evidence)]
         if any(cause.certain for cause in causes):
             return found
-        if (page := state.front_page()) != HEALTHY_STATE:
+        if is_late(page := state.front_page()):
+            raise NotYet("; ".join([f"{page} at the virtual address", *found]))
+        if page != HEALTHY_STATE:
             return [f"{page} at the virtual address", *found]
         if causes or trace.editors != HEALTHY_STATE:
             raise NotYet("; ".join(found) or f"editors: {trace.editors}")

@@ -285,8 +285,9 @@ def test_status_lists_the_vms_of_a_cluster_once(tmp_path, monkeypatch):
     for name in ("cluster", "shell"):
         monkeypatch.setattr(Session, name, property(Mock(side_effect=OSError)))
     monkeypatch.setattr(status.TargetState, "_site", lambda _: HEALTHY_STATE)
-    for name in ("Tracer", "_read_machine_report", "read_holder"):
-        monkeypatch.setattr(status, name, Mock())
+    monkeypatch.setattr(status.Tracer, "trace", lambda _: status.Trace())
+    for name in ("_read_machine_report", "read_holder"):
+        monkeypatch.setattr(status, name, Mock(return_value=None))
     environment = load("cluster").model_copy(update={"edge": None, "page_cache": None})
     checks = status.run_checks(Session(environment, State(tmp_path)), 30)
     assert {*checks.power.values()} == {"missing"}

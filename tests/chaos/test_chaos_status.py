@@ -20,7 +20,7 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from chaos import __main__ as commands
-from chaos import status
+from chaos import status, status_command
 from chaos.cause import Analysis, Checks, Conclusion, MachineReport, SiteState
 from chaos.faults.journal import PendingHeal
 from chaos.record.history import NO_RESPONSE
@@ -371,7 +371,11 @@ def test_reports_of_kubernetes_and_database_are_used_last() -> None:
     database_conclusion = analyze(change_checks(HEALTHY, {"database": f"{DOWN_PREFIX}srvdbm02"}))
     assert database_conclusion.commands == ("python -m lab exec srvdbm02 -- systemctl restart ndbmtd",)
     api_conclusion = analyze(change_checks(HEALTHY, dict.fromkeys([*CLUSTER, "site"], UNREACHABLE), public="HTTP 503"))
-    assert "the Kubernetes API on srvk8s-master01 does not respond" in api_conclusion.sentence
+    assert "the Kubernetes API on srvk8s-master01 does not respond" in api_conclusion.evidence
+    assert (api_conclusion.sentence, api_conclusion.commands) == (
+        "The site is down (HTTP 503). No cause was found.",
+        (),
+    )
 
 
 @pytest.mark.parametrize(
@@ -579,7 +583,8 @@ def test_stopped_lab_is_reported_and_not_started(tmp_path: Path, monkeypatch: py
 def test_new_computer_without_hypervisor_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     """It does not know the target's id yet. Exit code 1 would mean that the site is down."""
     error = HypervisorError("https://pve.example.org:8006 does not answer")
-    monkeypatch.setattr(commands, "open_session", Mock(side_effect=error))
+    monkeypatch.setattr(commands, "glance_at", Mock())
+    monkeypatch.setattr(status_command, "open_session", Mock(side_effect=error))
     result = CliRunner().invoke(commands.app, ["status"])
     assert (result.exit_code, result.output) == (2, "https://pve.example.org:8006 does not answer\n")
 

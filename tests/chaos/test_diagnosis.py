@@ -174,7 +174,7 @@ def test_check_that_hangs_is_neither_healthy_nor_a_cause(conclude):
         ({"node": SETTINGS.format(1), "announcers": 0}, "no node announces 172.31.0.100", 0),
         ({"node": "unreached srvk8s-worker02\nrule policy drop;"}, "loses packets to srvk8s-worker02", 0),
         ({"drift": ("a build would apply Service wordpress",)}, "objects differ from the environment file", 2),
-        ({}, "replicas respond to all nodes, but requests to 172.31.0.100 fail", 0),
+        ({}, "No cause was found", 0),
     ],
 )
 def test_way_from_the_virtual_address_to_the_replicas_is_followed(conclude, options, phrase, commands):
@@ -188,7 +188,16 @@ def test_way_from_the_virtual_address_to_the_replicas_is_followed(conclude, opti
 )
 def test_network_explains_replicas_that_wait_for_their_database(conclude, node, cause):
     answer = conclude(print_replica((0, ""), probe={"stage": "database"}), UNREACHABLE, node=node)
-    assert cause in answer.sentence.partition(", and replicas")[0]
+    assert cause in (answer.sentence if answer.is_certain else answer.evidence[0])
+
+
+def test_worker_that_does_not_report_in_time_leaves_its_replica_unchecked(conclude, monkeypatch):
+    gather = Tracer._gather
+    monkeypatch.setattr(
+        Tracer, "_gather", lambda self, work: gather(self, {k: work[k] for k in {*work} - {WORKERS[1]}})
+    )
+    answer = conclude(print_replica())
+    assert (answer.site, answer.evidence) == (SiteState.REDUCED, (f"{WORKERS[1]} has not reported its replicas",))
 
 
 def test_second_announcer_is_a_fault_although_requests_arrive(conclude):

@@ -16,7 +16,7 @@ from certificate.verdict import classify_error
 from common.verdict import Verdict
 from provisioning.clients.mysql_settings import ChangedSetting, list_changed
 from provisioning.clients.wordpress import create_error
-from steps.outlook import backups
+from steps.outlook import backups, restart
 from steps.outlook.restart import build_check_script
 from steps.outlook.units import Unit, parse_units
 
@@ -66,6 +66,22 @@ def test_only_known_programs_are_run_and_judged_by_what_they_say(program, said, 
     script = build_check_script(Unit("unit", (str(tmp_path / program), "a; echo b"), "root", (), ()))
     done = subprocess.run(["sh", "-c", f"PATH={tmp_path}:$PATH; {script}"], capture_output=True, text=True, check=True)
     assert done.stdout == output
+
+
+def test_dry_run_that_takes_too_long_is_inconclusive(environment, tmp_path):
+    for name, script in {"timeout": "exit 124", "systemd-analyze": ""}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o700)
+
+    def run(_, script):
+        if "systemd-analyze" not in script:
+            return KUBELET.replace("EnvironmentFile=/etc/default/required", "")
+        return subprocess.check_output(["sh", "-c", f"PATH={tmp_path}:$PATH; {script}"], text=True)
+
+    target = SimpleNamespace(environment=environment, shell=SimpleNamespace(check=run))
+    with pytest.raises(TimeoutError, match="the dry run of kubelet on srvk8s-master01") as raised:
+        restart.services_would_start(environment.machines[:1], target, Outlook())
+    assert classify_error(raised.value, during_steps=True).verdict is Verdict.INCONCLUSIVE
 
 
 def test_setting_that_was_changed_back_is_no_failure():
