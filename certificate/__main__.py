@@ -81,7 +81,7 @@ def _print_summary(record: Record, signer: str) -> None:
     for name, value in {
         "environment": record.environment,
         "run": f"{record.began:%Y-%m-%d %H:%M} to {record.ended:%Y-%m-%d %H:%M} UTC",
-        "verdict": f"{record.outcome}: {record.summary}",
+        "verdict": record.verdict_line,
         "emulated": " ".join(record.emulated) or "nothing",
         "signed by": f"{signer}, no file changed since",
     }.items():
@@ -116,7 +116,7 @@ def judge(folder: Folder) -> None:
         typer.echo(str(error), err=True)
         raise typer.Exit(UNREADABLE) from error
     evaluated_record = record.with_computed_verdicts()
-    typer.echo(f"{evaluated_record.outcome}: {evaluated_record.summary}")
+    typer.echo(evaluated_record.verdict_line)
     for reason in evaluated_record.reasons:
         typer.echo(f"  {reason}")
     _warn_about_rules(record)

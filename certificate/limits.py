@@ -1,17 +1,19 @@
 """Promises that the design of a target cannot keep even if all of its machines work, and those that it leaves out."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from certificate.promises import Promise
 from environments.model import Environment
-from environments.placement import explain_weak_design, select_managed
+from environments.placement import ONE_IS_NEEDED, explain_weak_design, select_managed
 from environments.roles import Role
+
+AVAILABILITY = "P3"  # the promise that a machine without a substitute breaks
 
 
 @dataclass(frozen=True)
 class Limit:
-    """Why a promise fails by design, and the service whose longest outage in drills shows the consequence."""
+    """Why a promise fails by design, and the service whose longest outage in drills shows it, if any."""
 
     reason: str
     service: str
@@ -54,15 +56,39 @@ def describe_page_cache(environment: Environment) -> str:
 
 def find_design_limits(environment: Environment) -> Mapping[str, Limit]:
     """The limits of an environment, by the id of the promise."""
-    workers, replicas = len(environment.with_role(Role.WORKER)), environment.wordpress.replicas
+    workers = len(environment.with_role(Role.WORKER))
     limits = {
         "P1": Limit(_describe_control_plane_limit(environment), "api/write"),
         "P2": Limit("there is one worker" if workers == 1 else "", "vip"),
-        "P3": Limit("the site has one replica" if replicas == 1 else "", "vip"),
+        AVAILABILITY: _find_availability_limit(environment),
         "M1": Limit("; ".join(explain_weak_design(environment)) if environment.hypervisor.hosts else "", "vip"),
         "P5": Limit("the database has one replica of its data" if environment.ndb.replicas == 1 else "", "sql"),
     }
     return {promise: limit for promise, limit in limits.items() if limit.reason}
+
+
+def list_irreplaceable(environment: Environment) -> list[str]:
+    """The machines that WordPress needs, that have no peer, and that Proxmox HA does not restart."""
+    roles = {role for role in ONE_IS_NEEDED if len(environment.with_role(role)) == 1}
+    if environment.ndb.replicas == 1:
+        roles.add(Role.NDB_DATA)
+    if not (environment.edge or environment.page_cache):
+        roles.discard(Role.TUNNEL)
+    return [m.name for m in environment.machines if m.role in roles and m not in select_managed(environment)]
+
+
+def describe_irreplaceable(names: Sequence[str]) -> str:
+    """What the loss of any one of these machines means."""
+    either = " or ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+    return f"without {either}, WordPress is down until it is back"
+
+
+def _find_availability_limit(environment: Environment) -> Limit:
+    """The drills of this promise hit nodes of Kubernetes, so they do not show the outage of any other machine."""
+    reasons = [describe_irreplaceable(names)] if (names := list_irreplaceable(environment)) else []
+    if environment.wordpress.replicas == 1:
+        return Limit("; ".join([*reasons, "the site has one replica"]), "vip")
+    return Limit("".join(reasons), "")
 
 
 def _describe_control_plane_limit(environment: Environment) -> str:

@@ -196,6 +196,7 @@ class Record(CertificateModel, Versioned):
     scenario. `rules` judge the run, and `tolerances` say what its drills forgave. `warnings` change no verdict.
     `shared_parts` are what all hosts of a cluster depend on. `not_applicable` are the ids of the promises that a
     site does not make because haproof did not build it. `page_cache` says which way visitors take, if there is one.
+    `worst_loss` is the most that the failure of one machine or host costs them.
     """
 
     environment: str
@@ -224,6 +225,18 @@ class Record(CertificateModel, Versioned):
     shared_parts: tuple[str, ...] = ()
     not_applicable: tuple[str, ...] = ()
     page_cache: str = ""
+    worst_loss: str = ""
+
+    @property
+    def certified_loss(self) -> str:
+        """The worst loss of a certified target; any other run may have missed a worse one."""
+        return self.worst_loss if self.outcome in (Outcome.CERTIFIED, Outcome.LIMITED) else ""
+
+    @property
+    def verdict_line(self) -> str:
+        """The outcome, the worst loss, and the summary."""
+        loss = self.certified_loss.replace("\N{NO-BREAK SPACE}", " ")
+        return f"{self.outcome}: {loss}{'; ' if loss else ''}{self.summary}"
 
     @property
     def summary(self) -> str:

@@ -13,6 +13,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from certificate.history.trend import EARLIER_RUNS_MIN
 from certificate.impact import Impact, ReaderImpact, VisitorLoss, format_seconds
+from certificate.limits import AVAILABILITY
 from certificate.names import WRITE_NAMES, name_figure, name_role, name_service
 from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import DRILL, Outcome, select_deciding_finding
@@ -266,7 +267,7 @@ def _describe_problem(row: PromiseRecord, record: Record, failures: Sequence[Dri
         reasons = [f"{one.name}: {one.reason}" for one in record.of(row.promise.id) if one.failed]
         return PromiseProblem(row, reasons[0] if reasons else row.reason)
     losses = [one.loss for one in failures if any(row.promise.id in scenario.promises for scenario in one.scenarios)]
-    unnoticed = bool(losses) and all(one and not any(one.lost) for one in losses)
+    unnoticed = row.promise.id != AVAILABILITY and bool(losses) and all(one and not any(one.lost) for one in losses)
     return PromiseProblem(row, f"{row.reason}{'; visitors notice nothing' if unnoticed else ''}")
 
 

@@ -15,7 +15,10 @@ WIDTH = 80
 
 def write_outcome(terminal: pytest.TerminalReporter, record: Record) -> None:
     """Print the verdict, its reasons, what has changed since earlier runs, and the warnings."""
-    terminal.write_line(wrap(f"{record.outcome.capitalize()}: {record.summary}", "", "  "), bold=True)
+    headline = f"{record.outcome.capitalize()}: {record.certified_loss or record.summary}"
+    terminal.write_line(wrap(headline, "", "  "), bold=True)
+    if record.certified_loss:
+        terminal.write_line(wrap(record.summary, "  ", "  "))
     if record.page_cache:
         terminal.write_line(wrap(record.page_cache, "  "))
     others = (f"no promise, but: {one.name}: {one.reason}" for one in record.other_failures)

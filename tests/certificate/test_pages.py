@@ -106,17 +106,18 @@ def test_first_screen_of_certificate_summarizes_results(pages: dict[str, Path], 
         certificate = context.new_page()
         certificate.goto(pages["certificate"].as_uri())
         lines = certificate.evaluate(FIRST_SCREEN)
-        certificate.click("text=srv-nfs01 >> nth=1")
+        certificate.click(".spot >> text=srv-nfs01")
         evidence = certificate.locator("details[open]").inner_text()
     assert lines[:2] == [
-        "Certified with limits",
-        "15 of 17 promises were tested: 14 hold, 1 cannot hold with this design. Not tested: M1, M2.",
+        "Certified with limits: without srv-nfs01, WordPress is down until it is back (43 s in the drill)",
+        "15 of 17 promises were tested: 13 hold, 2 cannot hold with this design. Not tested: M1, M2.",
     ]
     assert lines[2].startswith(
         "Masters are redundant: when one fails, the other takes over (P1): two control-plane nodes"
     )
-    assert lines[3].startswith("Until the machine is back: srv-nfs01 43 s, srvdbm-sql01 38 s, srv-tunnel01 26 s.")
-    assert "other failures, listed below. Proxmox VE is emulated" in lines[4]
+    assert lines[3].endswith("srv-tunnel01, WordPress is down until it is back.")
+    assert lines[4].startswith("Until the machine is back: srv-nfs01 43 s, srvdbm-sql01 38 s, srv-tunnel01 26 s.")
+    assert "other failures, listed below. Proxmox VE is emulated" in lines[5]
     assert "srvk8s-worker02 worker site down 6.0 s" in lines
     assert "srvk8s-master01 control-plane node like srvk8s-master02" in lines
     assert "srvdbm-sql01 SQL node power cut, 15 s 38 s of 105 s - passed" in lines

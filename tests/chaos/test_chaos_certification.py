@@ -38,8 +38,8 @@ def judge(drill, losses=(), env="lab", promised_s=()):
 @pytest.mark.parametrize(
     ("env", "outcome", "summary"),
     [
-        ("lab", Outcome.LIMITED, "15 of 17 promises tested, 1 failed by design: P1, 2 not tested: M1, M2"),
-        ("ha", Outcome.CERTIFIED, "15 of 17 promises tested, 2 not tested: M1, M2"),
+        ("lab", Outcome.LIMITED, "15 of 17 promises tested, 2 failed by design: P1, P3, 2 not tested: M1, M2"),
+        ("ha", Outcome.LIMITED, "15 of 17 promises tested, 1 failed by design: P3, 2 not tested: M1, M2"),
     ],
 )
 def test_healthy_target_is_certified(env, outcome, summary):

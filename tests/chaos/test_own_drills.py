@@ -300,8 +300,8 @@ def test_judge_applies_the_limits_of_the_scenario(read, monkeypatch, request, st
 @pytest.mark.parametrize(
     ("verdict", "outcome", "words"),
     [
-        (Verdict.PROVEN, Outcome.CERTIFIED, "1 passed"),
-        (Verdict.NOT_TESTED, Outcome.CERTIFIED, "1 not tested"),
+        (Verdict.PROVEN, Outcome.LIMITED, "1 passed"),
+        (Verdict.NOT_TESTED, Outcome.LIMITED, "1 not tested"),
         (Verdict.INCONCLUSIVE, Outcome.INCONCLUSIVE, "1 inconclusive"),
         (Verdict.REFUTED, Outcome.NOT_CERTIFIED, "1 failed"),
     ],

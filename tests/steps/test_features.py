@@ -151,7 +151,7 @@ def test_design_limits_depend_on_number_of_control_plane_nodes(control_planes: i
     design_limits = limits.find_design_limits(
         environment.model_copy(update={"machines": (first, *additional, *others)})
     )
-    assert {*design_limits} == {"P1"}
+    assert {*design_limits} == {"P1", "P3"}
     assert limit in design_limits["P1"].reason
 
 

@@ -10,6 +10,7 @@ from certificate.limits import find_design_limits, mark_unbuilt
 from certificate.promises import get_tags, list_scenarios, read
 from certificate.record import EarlierResult, MachineRecord, PromiseRecord, Record, ScenarioRecord, Software
 from certificate.verdict import Outcome
+from certificate.worst_loss import describe_worst_loss
 from chaos.drills import DRILLS, Drill
 from chaos.evaluation import report
 from chaos.record.history import (
@@ -179,7 +180,7 @@ def write_run(folder: Path) -> Record:
             verdict=Verdict.INCONCLUSIVE,
             reason="",
             limit=limits[promise.id].reason if promise.id in limits else "",
-            outage_s=62.0 if promise.id in limits else None,
+            outage_s=62.0 if promise.id == "P1" else None,
             service=limits[promise.id].service if promise.id in limits else "",
             tested=START if promise.built else None,
         )
@@ -207,5 +208,6 @@ def write_run(folder: Path) -> Record:
             )
             for machine in ENVIRONMENT.machines
         ),
+        worst_loss=describe_worst_loss(ENVIRONMENT, scenario_records, folder),
         changes=("changed since 2026-12-10: P3 was refuted, is proven",),
     ).with_computed_verdicts()

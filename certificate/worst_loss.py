@@ -1,0 +1,53 @@
+"""The most that the failure of one machine or host costs visitors, for the line of the verdict."""
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from certificate.impact import VisitorLoss, format_seconds
+from certificate.limits import describe_irreplaceable, list_irreplaceable
+from certificate.output.page import VERDICT
+from certificate.record import ScenarioRecord
+from environments.model import Environment
+from environments.placement import select_managed
+
+
+class SingleLoss(NamedTuple):
+    """A round of a drill in which one machine or one host, `name`, failed. `machines` are those that were hit."""
+
+    name: str
+    machines: Sequence[str]
+    visitors: VisitorLoss
+
+
+def describe_worst_loss(environment: Environment | None, scenarios: Iterable[ScenarioRecord], folder: Path) -> str:
+    """In a few words; empty if no request failed. `environment` is None for a site that haproof did not build.
+
+    A machine without a substitute comes first: its outage was short only because the drill brought it back.
+    """
+    losses = sorted(_read_losses(scenarios, folder), key=lambda loss: loss.visitors.lost, reverse=True)
+    if environment and (names := list_irreplaceable(environment)):
+        if worst := next((loss for loss in losses if loss.name in names and loss.visitors.down_s), None):
+            return f"{describe_irreplaceable([worst.name])} ({format_seconds(worst.visitors.down_s)} in the drill)"
+        return describe_irreplaceable(names)
+    if not losses:
+        return ""
+    name, machines, visitors = losses[0]
+    if not visitors.down_s:
+        return f"without {name}, some requests fail for {format_seconds(visitors.partial_s)}"
+    managed = [m.name for m in select_managed(environment) if m.name in machines] if environment else []
+    is_moved = managed and name not in machines and not visitors.until_repaired
+    until = f", until Proxmox HA has restarted {' and '.join(managed)}" if is_moved else ""
+    return f"without {name}, WordPress is down for {format_seconds(visitors.down_s)}{until}"
+
+
+def _read_losses(scenarios: Iterable[ScenarioRecord], folder: Path) -> Iterator[SingleLoss]:
+    """Those in which requests failed. The owner's drills are evidence for no promise, and are left out."""
+    files = {name for one in scenarios if not one.is_own for name in one.evidence if Path(name).name == VERDICT}
+    for file in sorted(files):
+        for one in json.loads((folder / file).read_text()).get("rounds", ()):
+            if len(names := one["hosts"] or one["machines"]) == 1 and one["loss"]:
+                visitors = VisitorLoss(**one["loss"])
+                if visitors.down_s or (visitors.partial_s and not visitors.only_forgiven):
+                    yield SingleLoss(names[0], one["machines"], visitors)
