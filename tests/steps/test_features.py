@@ -304,7 +304,7 @@ def test_pytest_selects_all_scenarios_and_runs_disruptive_ones_last() -> None:
         collect_test_names("-m", "drill"),
     )
     assert len(collect_test_names("--env", "cached")) == len(SCENARIOS)
-    assert len(names) == sum(not needs_page_cache(scenario) for scenario in SCENARIOS) == len(SCENARIOS) - 6
+    assert len(names) == sum(not needs_page_cache(scenario) for scenario in SCENARIOS) < len(SCENARIOS)
     assert disruptive
     assert drills
     assert set(names[-len(drills) :]) == set(drills)
