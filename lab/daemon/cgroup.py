@@ -5,10 +5,12 @@ Works with cgroup v1 (one mount per controller), v2, and both at once. A hierarc
 
 import errno
 import os
+import re
 import signal
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -52,8 +54,9 @@ def parse_hierarchies(mounts: str) -> tuple[Hierarchy, ...]:
     return tuple(mounted.values())
 
 
+@cache
 def list_hierarchies() -> tuple[Hierarchy, ...]:
-    """Read the hierarchies mounted in this mount namespace under /sys/fs/cgroup."""
+    """The hierarchies mounted under /sys/fs/cgroup; read once, as the lab's mount namespace has the same ones."""
     mounted = parse_hierarchies(Path("/proc/self/mounts").read_text())
     return tuple(h for h in mounted if h.path.is_relative_to("/sys/fs/cgroup"))
 
@@ -79,7 +82,8 @@ class Cgroup:
 
     def find(self, file_name: str) -> Path | None:
         """Find a control file in any hierarchy."""
-        return next((file for path in self.paths() if (file := path / file_name).exists()), None)
+        files = (f"{hierarchy.path}/{self.name}/{file_name}" for hierarchy in list_hierarchies())
+        return next((Path(file) for file in files if os.access(file, os.F_OK)), None)
 
     def read(self, file_name: str) -> str | None:
         """Read a control file; None when there is none, or when it vanishes because the guest reboots."""
@@ -148,6 +152,23 @@ class Cgroup:
     def read_memory_bytes(self) -> int:
         """The memory that its processes use; 0 if that is not counted."""
         return int(self.read("memory.usage_in_bytes") or self.read("memory.current") or 0)
+
+    def read_cpu_used_s(self) -> float:
+        """The CPU time that its processes have used; 0 if that is not counted."""
+        if used_ns := self.read("cpuacct.usage"):
+            return int(used_ns) / 1e9
+        used_us = re.search(r"^usage_usec (\d+)", self.read("cpu.stat") or "", re.MULTILINE)
+        return int(used_us[1]) / 1e6 if used_us else 0.0
+
+    def read_cpu_waited_s(self) -> float:
+        """For how long some of its processes have waited for a processor; 0 if that is not counted."""
+        waited_us = re.match(r"some .* total=(\d+)", self.read("cpu.pressure") or "")
+        return int(waited_us[1]) / 1e6 if waited_us else 0.0
+
+    def list_descendants(self) -> frozenset[str]:
+        """The relative names of all cgroups below it, in the hierarchies where systemd has one for each service."""
+        tops = (f"{h.path}/{self.name}/" for h in list_hierarchies() if h.unified or "name=systemd" in h.controllers)
+        return frozenset(path.removeprefix(top) for top in tops for path, _, _ in os.walk(top) if path != top)
 
     def set_cpu_weight(self, cpu_units: int) -> None:
         """Set its CPU weight, if the cpu controller is mounted. The default is 100, the maximum of cgroup v2 10000."""

@@ -14,6 +14,7 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from lab.daemon import network
 from lab.daemon.cgroup import Cgroup
 from lab.guests.boot import host_interface_name
+from lab.guests.cpu_weight import CpuWeight
 from lab.guests.disk import GuestDisk
 from lab.guests.folder import GuestFolder
 from lab.host_command import run
@@ -59,6 +60,7 @@ class BaseDriver(ABC):
         self._guests = paths.state / "guests"
         self._cgroup = Cgroup(paths.run.name)
         self._running: dict[int, RunningGuest] = {}
+        self._weights: dict[int, CpuWeight] = {}
         self._locks: dict[int, threading.RLock] = {}
         self._locks_guard = threading.RLock()
 
@@ -138,11 +140,11 @@ class BaseDriver(ABC):
                 network.move_link(host_interface_name(vmid, nic.index), network.name_bridge(host, nic.bridge))
 
     def set_cpu_units(self, vmid: int, cpu_units: int) -> None:
-        """Set the CPU weight of the guest's cgroup."""
+        """Set the CPU weight of the guest's cgroup; a guest that boots gets it afterwards."""
         operation = f"change of its CPU weight to {cpu_units}"
         self._require_running(vmid, operation)
         with driver_errors(vmid, operation):
-            self._cgroup.child(str(vmid)).set_cpu_weight(cpu_units)
+            self._weights[vmid].set_cpu_units(cpu_units)
 
     # -- status
 
@@ -242,9 +244,12 @@ class BaseDriver(ABC):
     # -- internals
 
     def _watch(self, guest: RunningGuest) -> None:
-        """Register a started guest, and clean up when it stops."""
+        """Register a started guest, adjust its CPU weight, and clean up when it stops."""
         vmid = guest.spec.vmid
-        self._running[vmid] = guest
+        weight = CpuWeight(self._cgroup.child(str(vmid)), guest.spec.cpu_units, self._count_guests)
+        self._weights[vmid], self._running[vmid] = weight, guest
+        arguments = (lambda: self._find_pid(guest), guest.stopped)
+        threading.Thread(target=weight.follow_boots, args=arguments, name=f"weight-{vmid}", daemon=True).start()
         threading.Thread(target=self._clean_up_after, args=(guest,), name=f"guest-{vmid}", daemon=True).start()
 
     def _clean_up_after(self, guest: RunningGuest) -> None:
@@ -260,10 +265,11 @@ class BaseDriver(ABC):
 
     def _update_cpu_weight(self) -> None:
         """Set the CPU weight of the lab's cgroup: a cgroup's default, 100, times the number of running guests."""
-        guests = {
-            path.name for directory in self._cgroup.paths() for path in directory.iterdir() if path.name.isdigit()
-        }
-        self._cgroup.set_cpu_weight(100 * max(1, len(guests)))
+        self._cgroup.set_cpu_weight(100 * self._count_guests())
+
+    def _count_guests(self) -> int:
+        """The number of running guests of all drivers, and at least 1; raises OSError."""
+        return max(1, len({name for path in self._cgroup.paths() for name in os.listdir(path) if name.isdigit()}))
 
     def _require_running(self, vmid: int, operation: str) -> RunningGuest:
         guest = self._running.get(vmid)

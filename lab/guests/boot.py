@@ -8,6 +8,7 @@ from pathlib import Path
 from lab.daemon.cgroup import Cgroup, list_hierarchies, to_cpu_shares
 from lab.daemon.network import NAME_SERVER
 from lab.guests import agent_port, cloudinit
+from lab.guests.cpu_weight import scale_cpu_units
 from lab.guests.folder import GuestFolder
 from lab.pve.driver import GuestSpec, Nic
 
@@ -15,7 +16,7 @@ FIRST_NIC = 18  # on Proxmox VE, the first virtio NIC of a VM is ens18, the seco
 POWEROFF_SIGNAL = signal.SIGRTMIN + 3  # systemd(1): halt; `lxc-stop` sends the same signal
 CA_CERTIFICATE = "/usr/local/share/ca-certificates/haproof-lab.crt"
 DEFAULT_NAME_SERVERS = (str(NAME_SERVER),)  # for guests that declare none
-LXCFS_FILES = ("meminfo", "uptime")
+LXCFS_FILES = ("meminfo", "stat", "uptime")
 
 
 def guest_interface_name(nic: Nic) -> str:
@@ -104,11 +105,12 @@ def render_lxc_config(
     lxcfs: Path | None,
     host_cores: int,
     devices: Mapping[str, Path],
+    pressure: Path | None = None,
 ) -> str:
     """Render the guest's LXC configuration (lxc.container.conf(5)).
 
     `root` is the mount point of the root disk, `lxcfs` that of a running lxcfs, if there is one. `devices` has the loop
-    device of each data disk by its key.
+    device of each data disk by its key. `pressure` is a directory that replaces /proc/pressure.
     """
     unified = all(h.unified for h in list_hierarchies())
     lines = [
@@ -143,19 +145,22 @@ def render_lxc_config(
         lines.append(f"lxc.mount.entry = /dev/null {agent_port.PORT.lstrip('/')} none bind,create=file 0 0")
     memory_bytes = spec.memory_mib * 2**20
     quota_us = spec.cores * 100_000
+    cpu_units = scale_cpu_units(spec.cpu_units)
     if unified:
         lines.append(f"lxc.cgroup2.memory.max = {memory_bytes}")
-        lines.append(f"lxc.cgroup2.cpu.weight = {spec.cpu_units}")
+        lines.append(f"lxc.cgroup2.cpu.weight = {cpu_units}")
         if spec.cores < host_cores:
             lines.append(f"lxc.cgroup2.cpu.max = {quota_us} 100000")
     else:
         lines.append(f"lxc.cgroup.memory.limit_in_bytes = {memory_bytes}")
-        lines.append(f"lxc.cgroup.cpu.shares = {to_cpu_shares(spec.cpu_units)}")
+        lines.append(f"lxc.cgroup.cpu.shares = {to_cpu_shares(cpu_units)}")
         if spec.cores < host_cores:
             lines.append(f"lxc.cgroup.cpu.cfs_quota_us = {quota_us}")
     if lxcfs:
         for file in LXCFS_FILES:
             lines.append(f"lxc.mount.entry = {lxcfs}/proc/{file} proc/{file} none bind,optional 0 0")
+    if pressure:
+        lines.append(f"lxc.mount.entry = {pressure} proc/pressure none bind,ro,optional 0 0")
     for nic in spec.nics:
         key = f"lxc.net.{nic.index}"
         lines += [

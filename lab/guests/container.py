@@ -11,6 +11,7 @@ from pathlib import Path
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from lab.daemon import namespace, network
+from lab.daemon.cgroup import list_hierarchies
 from lab.guests import agent_port
 from lab.guests.base import BaseDriver, RunningGuest, driver_errors
 from lab.guests.boot import POWEROFF_SIGNAL, host_interface_name, render_lxc_config, render_setup_script
@@ -198,6 +199,7 @@ class LxcDriver(BaseDriver):
                 lxcfs=self._lxcfs,
                 host_cores=os.cpu_count() or spec.cores,
                 devices=devices,
+                pressure=_link_pressure_files(config.with_name("pressure")),
             )
         )
         folder.lxc_log.unlink(missing_ok=True)
@@ -224,6 +226,21 @@ class LxcDriver(BaseDriver):
         """Run a program of LXC on a guest and return its output, even if it fails."""
         argv = [name, f"--lxcpath={self._lxc}", f"--name={vmid}", *arguments]
         return subprocess.run(argv, capture_output=True, text=True, check=False).stdout
+
+
+def _link_pressure_files(directory: Path) -> Path | None:
+    """Create a guest's /proc/pressure, with links to the files of its own cgroup; None without cgroup v2.
+
+    Mounts of these files would be listed first in the guest's /proc/mounts, where programs look for the cgroup tree.
+    """
+    tree = next((hierarchy.path for hierarchy in list_hierarchies() if hierarchy.unified), None)
+    if tree is None:
+        return None
+    directory.mkdir()
+    directory.chmod(0o755)  # whatever the umask is
+    for resource in ("cpu", "io", "memory"):
+        (directory / resource).symlink_to(tree / f"{resource}.pressure")
+    return directory
 
 
 def _mark_nic(folder: GuestFolder, host_interface: str, up: bool) -> None:

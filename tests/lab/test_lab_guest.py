@@ -217,17 +217,40 @@ def test_two_guests_have_the_cpu_weight_of_two_login_sessions(guests: IsolatedGu
     assert int(share.read_text()) == 2 * default
 
 
-def test_guest_has_the_configured_cpu_weight(guests: IsolatedGuests) -> None:
+def test_guest_has_the_configured_cpu_weight_except_while_it_boots(guests: IsolatedGuests) -> None:
     guests.ensure_running(101)
     guests.call_driver("stop", 101)
-    guests.ensure_running(101, cpu_units=400)
+    guests.call_driver("start", replace(create_spec(101), cpu_units=400))
     group = Cgroup(guests.paths.run.name).child("101")
     share, default = (group.find("cpu.shares"), 1024) if group.find("cpu.shares") else (group.find("cpu.weight"), 100)
     if share is None:
         pytest.skip("this computer has no control group for CPU weights")
-    assert int(share.read_text()) == 4 * default
-    guests.call_driver("set_cpu_units", 101, 50)
-    assert int(share.read_text()) == default // 2
+
+    def wait_for_weight(cpu_units: int) -> None:
+        expected = f"{cpu_units * default // 100}\n"
+        poll(f"the weight {cpu_units}", lambda: group.read(share.name) == expected, timeout_s=90, interval_s=0.05)
+
+    assert int(share.read_text()) < 4 * default
+    wait_for_weight(400)
+    guests.call_driver("set_cpu_units", 101, 200)
+    wait_for_weight(200)
+    old_pid = guests.status(101).pid
+    guests.call_driver("execute", 101, ["systemctl", "--no-block", "reboot"])
+    poll("a new init process", lambda: guests.status(101).pid not in (old_pid, None), timeout_s=30, interval_s=0.1)
+    wait_for_weight(10)
+    wait_for_weight(200)
+    guests.wait_for_ssh(101)
+
+
+@pytest.mark.parametrize("resource", ["cpu", "io", "memory"])
+def test_guest_sees_its_own_pressure(guests: IsolatedGuests, resource: str) -> None:
+    guests.ensure_running(101)
+    own = Cgroup(guests.paths.run.name).child("101").find(f"{resource}.pressure")
+    if own is None:
+        pytest.skip("this computer does not measure the pressure of control groups")
+    texts = own.read_text(), guests.run(101, f"su debian -c 'cat /proc/pressure/{resource}'"), own.read_text()
+    before_us, inside_us, after_us = (int(text.split()[4].removeprefix("total=")) for text in texts)
+    assert before_us <= inside_us <= after_us
 
 
 def test_command_returns_exit_code_and_output(guests: IsolatedGuests) -> None:

@@ -240,7 +240,7 @@ def test_lxc_config_contains_limits_nics_disks_and_all_capabilities(tmp_path: Pa
         settings.get("lxc.cgroup.memory.limit_in_bytes"),
         settings.get("lxc.cgroup2.memory.max"),
     )
-    assert ("lxc.cgroup.cpu.shares", "4096") in settings.items() or settings["lxc.cgroup2.cpu.weight"] == "400"
+    assert ("lxc.cgroup.cpu.shares", "204") in settings.items() or settings["lxc.cgroup2.cpu.weight"] == "20"
     assert settings["lxc.net.0.veth.pair"] == "v101i0"
     assert settings["lxc.net.0.ipv4.gateway"] == "172.31.0.1"
     assert settings["lxc.net.1.name"] == "ens19"
@@ -508,7 +508,7 @@ def test_doctor_does_not_count_what_the_running_lab_uses(monkeypatch: pytest.Mon
     monkeypatch.setattr(commands, "find_running_daemon", lambda _: SimpleNamespace(pid=1))
     monkeypatch.setattr(provider, "find_problems", lambda _: ["1000 MiB of memory are free"])
     result = CliRunner().invoke(commands.app, ["doctor"])
-    assert (result.exit_code, result.output) == (0, "the lab is up: this computer can run it\n")
+    assert (result.exit_code, result.stdout) == (0, "the lab is up: this computer can run it\n")
 
 
 @pytest.mark.parametrize("sync", [False, True])
