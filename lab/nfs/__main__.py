@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import fusepy
 
-from .filesystem import FileSystem
+from .binding import MountedFileSystem
 from .protocol import ENCODING, MOUNT, MOUNT_VERSION, NFS, NFS_PORT, NFS_VERSION, Server, root_handle
 from .rpc import Caller, Client, RpcRejected, ServerUnreachable, ports
 
@@ -74,7 +74,7 @@ def serve(host: str, path: str, target: str, options: Options, tell: int) -> Non
     try:
         server = connect(host, path, options)
         fusepy.FUSE(
-            FileSystem(server, sync=options.sync),
+            MountedFileSystem(server, sync=options.sync),
             os.fsencode(target).decode(ENCODING),
             raw_fi=True,
             encoding=ENCODING,

@@ -7,11 +7,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, TypeVar
 
 import fusepy  # Debian's name for the module
 
-from .protocol import BLOCK, CHARACTER, FIFO, MODE_OF, SOCKET, Attributes, Changes, Node, Server
+from .protocol import BLOCK, CHARACTER, ENCODING, FIFO, MODE_OF, SOCKET, Attributes, Changes, Node, Server
 from .rpc import Caller, RpcRejected, ServerUnreachable
 
 Result = TypeVar("Result")
@@ -22,6 +23,8 @@ GROUPS_KEPT_S = 5.0
 CACHED_MAX = 100_000  # files
 PENDING_MAX = 16 << 20  # uncommitted bytes of a file; more trigger a commit
 KIND_OF = {stat.S_IFIFO: FIFO, stat.S_IFSOCK: SOCKET, stat.S_IFBLK: BLOCK, stat.S_IFCHR: CHARACTER}
+
+_get_caller = lru_cache(Caller)  # each encodes its credential once
 
 
 def to_stat(found: Attributes) -> dict[str, int]:
@@ -49,8 +52,8 @@ def time_to_set(value_ns: int) -> int | None:
 
 def parse_groups(status: str) -> tuple[int, ...]:
     """The supplementary groups in the text of /proc/PID/status."""
-    line = next((line for line in status.splitlines() if line.startswith("Groups:")), "Groups:")
-    return tuple(int(word) for word in line.split()[1:])
+    line = f"\n{status}".partition("\nGroups:")[2].partition("\n")[0]
+    return tuple(map(int, line.split()))
 
 
 @dataclass
@@ -84,8 +87,7 @@ class NameCache:
 
     def get(self, parent: bytes, name: str) -> Node | None:
         """The cached file, unless it has expired."""
-        with self._lock:
-            until, node = self._found.get((parent, name), (0.0, None))
+        until, node = self._found.get((parent, name), (0.0, None))
         return node if time.monotonic() < until else None
 
     def put(self, parent: bytes, name: str, node: Node) -> None:
@@ -167,13 +169,13 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
         until_s, caller = self._callers.get(pid, (0.0, None))
         if caller is None or until_s < now_s or (caller.uid, caller.gid) != (uid, gid):
             try:
-                with open(f"/proc/{pid}/status") as status:
-                    groups = parse_groups(status.read())
+                with open(f"/proc/{pid}/status", "rb", buffering=0) as status:
+                    groups = parse_groups(status.read().decode(ENCODING))
             except OSError:
                 groups = ()  # the kernel itself, or a process that has exited
             if len(self._callers) > 1000:
                 self._callers.clear()
-            caller = Caller(uid, gid, groups)
+            caller = _get_caller(uid, gid, groups)
             self._callers[pid] = (now_s + GROUPS_KEPT_S, caller)
         return caller
 
@@ -397,15 +399,16 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
             self._cached.wrote(opened.handle, offset + len(data))
             if opened.bypasses_cache and fi.flags & os.O_APPEND:
                 offset = self._server.attributes(opened.handle, opened.caller).size
+            if self._sync:
+                self._server.write(opened.handle, offset, data, opened.caller, sync=True)
+                return len(data)
             try:
                 opened.verifiers.add(self._server.write(opened.handle, offset, data, opened.caller))
             except OSError as error:
-                if self._sync:
-                    raise
                 opened.failed = error
                 return len(data)
             opened.pending.append((offset, data))
-            if self._sync or opened.pending_bytes > PENDING_MAX:
+            if opened.pending_bytes > PENDING_MAX:
                 self._commit(opened)
         return len(data)
 

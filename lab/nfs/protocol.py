@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from .rpc import Caller, Client
-from .xdr import Reader, Writer
+from .xdr import Reader, Writer, encode_opaque
 
 NFS_PORT = 2049
 MOUNT, MOUNT_VERSION, MNT = 100005, 3, 1
@@ -17,7 +17,7 @@ NFS, NFS_VERSION = 100003, 3
     GETATTR, SETATTR, LOOKUP, ACCESS, READLINK, READ, WRITE, CREATE, MKDIR, SYMLINK, MKNOD,
     REMOVE, RMDIR, RENAME, LINK, READDIR, READDIRPLUS, FSSTAT, FSINFO, PATHCONF, COMMIT,
 ) = range(1, 22)  # fmt: skip
-UNSTABLE = 0
+UNSTABLE, FILE_SYNC = 0, 2
 UNCHECKED, EXCLUSIVE = 0, 2
 REGULAR, DIRECTORY, BLOCK, CHARACTER, LINK_TYPE, SOCKET, FIFO = range(1, 8)
 MODE_OF = {
@@ -52,7 +52,7 @@ DIRECTORY_BYTES = 65536
 ENCODING = "latin-1"  # names are bytes, and latin-1 maps every byte to a character and back
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True, unsafe_hash=True)  # a frozen one takes several times as long to create
 class Attributes:
     """A file's attributes; times in nanoseconds since 1970, sizes in bytes."""
 
@@ -70,7 +70,7 @@ class Attributes:
     ctime_ns: int
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Node:
     """A file's handle, and its attributes as last read from the server."""
 
@@ -126,7 +126,7 @@ def to_os_error(status: int) -> OSError:
 def read_attributes(reply: Reader) -> Attributes:
     """A fattr3."""
     kind, mode, links, uid, gid, size, used, major, minor, _, number, *times = FATTR3.unpack(reply.fixed(FATTR3.size))
-    atime_ns, mtime_ns, ctime_ns = (times[at] * 10**9 + times[at + 1] for at in (0, 2, 4))
+    atime_ns, mtime_ns, ctime_ns = times[0] * 10**9 + times[1], times[2] * 10**9 + times[3], times[4] * 10**9 + times[5]
     return Attributes(kind, mode, links, uid, gid, size, used, (major, minor), number, atime_ns, mtime_ns, ctime_ns)
 
 
@@ -165,7 +165,7 @@ class Server:
 
     def attributes(self, handle: bytes, caller: Caller) -> Attributes:
         """Read a file's current attributes."""
-        return read_attributes(self._call(GETATTR, Writer().opaque(handle).bytes(), caller))
+        return read_attributes(self._call(GETATTR, encode_opaque(handle), caller))
 
     def change(self, handle: bytes, changes: Changes, caller: Caller) -> None:
         """Set a file's attributes."""
@@ -173,7 +173,7 @@ class Server:
 
     def lookup(self, parent: bytes, name: str, caller: Caller) -> Node:
         """The file of that name in a directory."""
-        reply = self._call(LOOKUP, Writer().opaque(parent).opaque(encode_name(name)).bytes(), caller)
+        reply = self._call(LOOKUP, encode_opaque(parent) + encode_opaque(encode_name(name)), caller)
         handle = reply.opaque()
         return Node(handle, optional_attributes(reply) or self.attributes(handle, caller))
 
@@ -197,11 +197,14 @@ class Server:
             offset, size = offset + len(data), size - len(data)
         return b"".join(parts)
 
-    def write(self, handle: bytes, offset: int, data: bytes, caller: Caller) -> bytes:
-        """Send data, which the server may lose until `commit`; returns the verifier, which changes when it restarts."""
-        verifier = b""
+    def write(self, handle: bytes, offset: int, data: bytes, caller: Caller, *, sync: bool = False) -> bytes:
+        """Send data; returns the verifier, which changes when the server restarts.
+
+        Without `sync`, the server may lose the data until `commit`.
+        """
+        verifier, stability = b"", FILE_SYNC if sync else UNSTABLE
         while data:
-            arguments = Writer().opaque(handle).hyper(offset).uint(len(data), UNSTABLE).opaque(data).bytes()
+            arguments = Writer().opaque(handle).hyper(offset).uint(len(data), stability).opaque(data).bytes()
             reply = self._call(WRITE, arguments, caller)
             skip_weak_cache_data(reply)
             count, _ = reply.uints(2)

@@ -18,6 +18,9 @@ AUTH_NONE, AUTH_SYS = 0, 1
 GROUPS_MAX = 16  # of AUTH_SYS
 LAST_FRAGMENT = 0x80000000
 RECORD_MAX = 8 << 20
+CALL_HEADER = struct.Struct(">7I")  # the record's length; the call's number, type, versions, program and procedure
+NO_AUTH = struct.pack(">2I", AUTH_NONE, 0)
+EXECUTED = struct.pack(">5I", REPLY, 0, AUTH_NONE, 0, 0)  # what follows the call's number in nearly every reply
 ACCEPT_STATUS = {1: "no such program", 2: "no such version", 3: "no such procedure", 4: "bad arguments", 5: "its error"}
 CONNECT_TIMEOUT_S = 3.0
 RETRY_S = 0.5
@@ -88,10 +91,10 @@ class Client:
     ) -> Reader:
         """Call a procedure and return its results; raises ServerUnreachable, RpcRejected, and ValueError."""
         number = next(self._numbers) & 0xFFFFFFFF
-        credential = caller.credential if caller else Writer().uint(AUTH_NONE, 0).bytes()
-        header = Writer().uint(number, CALL, VERSION, program, version, procedure)
-        body = header.fixed(credential).uint(AUTH_NONE, 0).fixed(arguments).bytes()
-        return parse_results(self._answer(struct.pack(">I", LAST_FRAGMENT | len(body)) + body))
+        body = (caller.credential if caller else NO_AUTH) + NO_AUTH + arguments
+        length = LAST_FRAGMENT | (CALL_HEADER.size - 4 + len(body))
+        header = CALL_HEADER.pack(length, number, CALL, VERSION, program, version, procedure)
+        return parse_results(self._answer(header + body))
 
     def close(self) -> None:
         """Close the idle connections."""
@@ -141,12 +144,15 @@ class Client:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in ((socket.TCP_KEEPIDLE, 3), (socket.TCP_KEEPINTVL, 2), (socket.TCP_KEEPCNT, 3)):
             made.setsockopt(socket.IPPROTO_TCP, option, value)
+        if self._patience_s is None:
+            # Reads without code in Python, unlike `makefile`, but knows no timeout.
+            return Connection(made, open(made.fileno(), "rb", closefd=False))
         return Connection(made, made.makefile("rb"))
 
 
 def read_record(read: Callable[[int], bytes]) -> bytes:
     """Read a record and join its fragments (RFC 5531, section 11); raises ValueError at the end of the stream."""
-    record = bytearray()
+    record = b""
     while True:
         head = read(4)
         if len(head) < 4:
@@ -160,11 +166,13 @@ def read_record(read: Callable[[int], bytes]) -> bytes:
             raise ValueError("the stream has ended")
         record += fragment
         if length & LAST_FRAGMENT:
-            return bytes(record)
+            return record
 
 
 def parse_results(record: bytes) -> Reader:
     """The results in a reply; raises RpcRejected when the server did not execute the call."""
+    if record.startswith(EXECUTED, 4):
+        return Reader(record[4 + len(EXECUTED) :])
     reply = Reader(record)
     _, kind, denied = reply.uint(), reply.uint(), reply.uint()
     if kind != REPLY:

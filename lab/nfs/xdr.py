@@ -3,6 +3,11 @@
 import struct
 
 
+def encode_opaque(data: bytes) -> bytes:
+    """Bytes with their length."""
+    return len(data).to_bytes(4, "big") + data + b"\0" * (-len(data) % 4)
+
+
 class Writer:
     """Encodes a call."""
 
@@ -26,7 +31,7 @@ class Writer:
 
     def opaque(self, data: bytes) -> "Writer":
         """Bytes with their length."""
-        self._parts += (struct.pack(">I", len(data)), data, b"\0" * (-len(data) % 4))
+        self._parts.append(encode_opaque(data))
         return self
 
     def bytes(self) -> bytes:
@@ -68,6 +73,4 @@ class Reader:
     def opaque(self) -> bytes:
         """Bytes with their length."""
         size = self.uint()
-        data = self._take(size)
-        self._take(-size % 4)
-        return data
+        return self._take(size + -size % 4)[:size]
