@@ -7,7 +7,8 @@ command line (`--chaos NAME`).
 import random
 import secrets
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from chaos.drills import API, DATA, DRILLS, FILES, ORIGIN, PAGES, PUBLIC, PUBLIC
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import format_result, write_report
 from chaos.existing.runner import SiteDrillRun
-from chaos.faults.healer import heal_now, start_healer
+from chaos.faults.healer import SharedHealer, heal_now, start_healer
 from chaos.faults.journal import HealFailed
 from chaos.record.history import History
 from chaos.runner import DrillRun, Observer, build_command
@@ -56,6 +57,7 @@ class DrillRunner:
     folder: Path
     say: Callable[[str], None]
     done: dict[str, DrillResult] = field(default_factory=dict)
+    healer: SharedHealer | None = None  # without it, each drill starts its own
 
     def run_for(self, request: pytest.FixtureRequest, drill: Drill, observe: Observer | None = None) -> DrillResult:
         """Run a drill for a scenario, which cannot end better than the drill; its folder is the scenario's evidence.
@@ -79,7 +81,8 @@ class DrillRunner:
         environment, folder = self.target.environment, self.folder_of(drill)
         repeat_command = build_command("run", drill.name, env=self.env, chaos=environment.name, seed=self.seed)
         run_type: type[DrillRun] = SiteDrillRun if isinstance(self.target, SiteSession) else DrillRun
-        with start_healer(self.target.state, self.env) as healer:
+        guard = self.healer.guard if self.healer else start_healer
+        with guard(self.target.state, self.env) as healer:
             running = run_type(self.target, healer, drill, self.seed, folder, repeat_command, self.say, observe=observe)
             running.run()
         result = write_report(folder)
@@ -185,10 +188,13 @@ def permission(request: pytest.FixtureRequest, pytestconfig: pytest.Config) -> N
 @pytest.fixture(scope="session")
 def drills(
     target: Session, pytestconfig: pytest.Config, evidence_folder: Path, say: Callable[[str], None]
-) -> DrillRunner:
+) -> Iterator[DrillRunner]:
     """Runs the drills of this session."""
     option = pytestconfig.option
-    return DrillRunner(target, option.env, option.seed, evidence_folder, lambda line: say(f"  {line}"))
+    with closing(SharedHealer()) as healer:
+        yield DrillRunner(
+            target, option.env, option.seed, evidence_folder, lambda line: say(f"  {line}"), healer=healer
+        )
 
 
 @given("visitors and editors at work")

@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -76,6 +76,31 @@ def start_healer(state: State, name_or_file: str) -> Iterator["subprocess.Popen[
                 f"NOT undone: {names}; {goes_on}, see {journal.log}; "
                 f"or try `{spell('python -m chaos heal')} --env {shlex.quote(name_or_file)}`\n"
             )
+
+
+class SharedHealer:
+    """One healer for drills that follow each other: its start takes seconds of CPU time, and its waiting none."""
+
+    def __init__(self) -> None:
+        self._started = ExitStack()
+        self._process: subprocess.Popen[str] | None = None
+
+    @contextmanager
+    def guard(self, state: State, name_or_file: str) -> Iterator["subprocess.Popen[str]"]:
+        """Like `start_healer`, always for the same target. The healer stays if the block leaves nothing to undo."""
+        if self._process is None or self._process.poll() is not None:
+            self.close()
+            self._process = self._started.enter_context(start_healer(state, name_or_file))
+        with ExitStack() as unless_clean:
+            unless_clean.callback(self.close)
+            yield self._process
+            if not Journal(state.journal_file).list_pending():
+                unless_clean.pop_all()
+
+    def close(self) -> None:
+        """End the healer, as the end of `start_healer` does."""
+        self._process = None
+        self._started.close()
 
 
 def own_scope() -> Sequence[str]:
