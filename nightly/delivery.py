@@ -1,6 +1,7 @@
 """Sends messages through Apprise, and calls the heartbeat. Their addresses are secrets, so errors name only keys."""
 
 import logging
+import re
 from collections.abc import Iterator, Mapping
 
 import apprise
@@ -11,6 +12,8 @@ from nightly.memory import Memory, Message
 
 TIMEOUT_S = 15
 OUTBOX_MAX = 100  # messages; more than three months of nights
+PART = re.compile(r".{1,1500}(?:\n|\Z)|.{1,1500}", re.DOTALL)  # whole lines if possible; Discord takes 2,000 characters
+REFUSED = "The receiver refused the text of this message. See `haproof status`, and the results in out/nights/."
 
 
 def create_receiver(address: SecretRef) -> apprise.Apprise:
@@ -19,6 +22,9 @@ def create_receiver(address: SecretRef) -> apprise.Apprise:
     receiver = apprise.Apprise(asset=apprise.AppriseAsset(app_id="haproof", app_desc="haproof", async_mode=False))
     if not receiver.add(address.reveal()):
         raise SecretMissing(f"{address} is no URL that Apprise knows; see docs/nights.md")
+    if not re.search(r"[?&;]overflow=", address.reveal(), re.IGNORECASE):
+        for service in receiver:
+            service.overflow_mode = apprise.OverflowMode.SPLIT  # by default, Apprise ignores the limits that it knows
     return receiver
 
 
@@ -30,6 +36,19 @@ def send(address: SecretRef, message: Message) -> str:
         return str(error)
     is_sent = receiver.notify(message.body, message.title, body_format=apprise.NotifyFormat.TEXT)
     return "" if is_sent else f"the receiver in {address} does not respond, or refuses the message"
+
+
+def send_somehow(address: SecretRef, message: Message, *, blocks_others: bool) -> str:
+    """Like `send`, but a refused message is tried in parts, and at last without its text if it `blocks_others`."""
+    why, parts = send(address, message), PART.findall(message.body)
+    if why and (len(parts) > 1 or blocks_others):
+        for number, part in enumerate(parts, start=1):
+            title = f"{message.title} ({number}/{len(parts)})" if len(parts) > 1 else message.title
+            if why := send(address, Message(title=title, body=part)):
+                break
+    if why and blocks_others and not (why := send(address, Message(title=message.title, body=REFUSED))):
+        send(address, message)  # the receiver may only have been down until now
+    return why
 
 
 def queue(memory: Memory, message: Message, receivers: Mapping[str, SecretRef]) -> None:
@@ -44,8 +63,9 @@ def deliver(memory: Memory, receivers: Mapping[str, SecretRef]) -> list[str]:
     """
     errors = []
     for name, address in receivers.items():
-        for message in (message for message in memory.outbox if name in message.waiting):
-            if why := send(address, message):
+        waiting = [message for message in memory.outbox if name in message.waiting]
+        for message in waiting:
+            if why := send_somehow(address, message, blocks_others=message is not waiting[-1]):
                 errors.append(f"nightly.notify.{name}: {why}; the message is kept for the next try")
                 break
             message.waiting.remove(name)

@@ -54,6 +54,7 @@ class Job:
     command: tuple[str, ...]
     schedule: tuple[str, ...]
     success: str = ""
+    uptime_s: int = 0  # it waits until the computer has run for so long
 
 
 @dataclass(frozen=True)
@@ -90,7 +91,7 @@ class Schedule:
         name, at, env = self.environment.name, self.environment.nightly.at, f"--env={self.env}"
         run = (*haproof, "night", "run", env, *self._permission)
         jobs = {
-            "night": Job(f"Nightly tests of {name}", run, (f"OnCalendar=*-*-* {at}", "Persistent=true")),
+            "night": Job(f"Nightly tests of {name}", run, (f"OnCalendar=*-*-* {at}", "Persistent=true"), uptime_s=300),
             "send": Job(f"Undelivered messages about {name}", (*haproof, "night", "send", env), ("OnCalendar=hourly",)),
         }
         if self.chaos:  # exit code 2: a drill is running

@@ -53,9 +53,10 @@ class MailServer:
 class Webhook(BaseHTTPRequestHandler):
     def do_POST(self):
         message = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        if self.server.status == 200:
+        status = 400 if self.server.refuses(message["message"]) else self.server.status
+        if status == 200:
             self.server.messages.append(message)
-        self.send_response(self.server.status)
+        self.send_response(status)
         self.end_headers()
 
     def do_GET(self):
@@ -79,6 +80,7 @@ def mail():
 def webhook():
     with ThreadingHTTPServer(("127.0.0.1", 0), Webhook) as server:
         server.status, server.messages, server.heartbeats = 200, [], 0
+        server.refuses = lambda _: False
         Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield server
         server.shutdown()
