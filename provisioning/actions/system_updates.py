@@ -1,5 +1,6 @@
 """Installs the updates of all machines' packages, and restarts the machines one at a time."""
 
+import logging
 import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -10,13 +11,24 @@ from environments.model import Machine
 from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import APT, COMMAND_TIMEOUT_S, Rollout, restart_order
 
+LOG = logging.getLogger(__name__)
 # Debian's unattended-upgrades creates this file for a new kernel. A restart deletes it.
 RESTART_DUE = "/run/reboot-required"
 # With new packages, because each kernel has a name of its own. Held packages stay, and none is removed.
 UPGRADE = "upgrade --with-new-pkgs"
-# Without `--error-on`, a source that cannot be reached would look like one without updates.
+UNREAD = "unread "  # before the address of a source
+# Without `--error-on`, a source that cannot be reached would look like one without updates. Its old lists are deleted,
+# because one package that cannot be downloaded would stop all others.
 LIST = f"""
-    apt-get update --error-on=any > /dev/null && apt-get --simulate {UPGRADE} || exit
+    if ! output=$(LC_ALL=C apt-get update --error-on=any 2>&1); then
+        unread=$(echo "$output" | sed -n 's|^E: Failed to fetch \\([^ ]*/\\).*|\\1|p')
+        if test -z "$unread" || ! echo "$output" | grep -qE '^(Hit|Get):'; then echo "$output" >&2; exit 1; fi
+        for source in $unread; do
+            echo "{UNREAD}$source"
+            apt-get indextargets --format '$(FILENAME) $(URI)' | grep -F " $source" | cut -d ' ' -f 1 | xargs rm -f
+        done
+    fi
+    apt-get --simulate {UPGRADE} || exit
     ! test -e {RESTART_DUE} || echo {RESTART_DUE}
 """
 INSTALL = f"touch {RESTART_DUE}\n{APT} {UPGRADE}\nsync"
@@ -45,9 +57,15 @@ class MachinesUpdated:
         survey = self.rollout.survey
         machines = sorted(survey.running(), key=restart_order)
         with ThreadPoolExecutor() as pool:
-            listings = pool.map(lambda one: survey.shell.check(one, LIST, timeout_s=COMMAND_TIMEOUT_S), machines)
-            needs = zip(machines, map(describe_updates, listings), strict=True)
-            return {machine: need for machine, need in needs if need}
+            listings = [*pool.map(lambda one: survey.shell.check(one, LIST, timeout_s=COMMAND_TIMEOUT_S), machines)]
+        unread: dict[str, list[str]] = {}
+        for machine, listing in zip(machines, listings, strict=True):
+            for source in {*re.findall(rf"^{UNREAD}(\S+)", listing, re.MULTILINE)}:
+                unread.setdefault(source, []).append(machine.name)
+        for source, names in sorted(unread.items()):
+            LOG.warning("apt cannot read %s\n  its updates are left out on %s", source, ", ".join(names))
+        needs = zip(machines, map(describe_updates, listings), strict=True)
+        return {machine: need for machine, need in needs if need}
 
     def pending(self) -> Sequence[str]:
         """A line for each machine, with its packages and what visitors notice."""

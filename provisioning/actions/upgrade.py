@@ -17,6 +17,7 @@ from provisioning.target.survey import UPGRADING
 
 CONFIG_MAP, KEY = "kubeadm-config", "ClusterConfiguration"
 RELEASE = "kubeadm version -o short"
+UPDATE = "apt-get update || true"  # another source may be down; without that of Kubernetes, the installation fails
 
 
 def install(prefix: str, *packages: str) -> str:
@@ -96,7 +97,7 @@ class KubernetesUpgraded:
         """The patch release for all nodes: that of the first node's kubeadm, which gets the newest one once."""
         shell, wanted = self.rollout.survey.shell, self._environment.kubernetes.version
         if not shell.check(self._first, RELEASE).startswith(f"v{wanted}."):
-            self.rollout.run(self._first, f"apt-get update\n{install(f'{wanted}.', 'kubeadm')}")
+            self.rollout.run(self._first, f"{UPDATE}\n{install(f'{wanted}.', 'kubeadm')}")
         release = shell.check(self._first, RELEASE).strip().removeprefix("v")
         if not release.startswith(f"{wanted}."):
             raise ActionFailed(f"kubernetes.packages has kubeadm {release}, not {wanted}", machine=self._first.name)
@@ -115,9 +116,7 @@ class KubernetesUpgraded:
         core.patch_namespaced_config_map(CONFIG_MAP, "kube-system", body, _request_timeout=REQUEST_TIMEOUT_S)
         upgrade = self._kubeadm(f"apply v{release} --yes" if machine == self._first else "node")
         with rollout.watch.during("control-plane upgrade", machine):
-            rollout.run(
-                machine, mark_while(CONTROL_PLANE, "apt-get update", install(f"{release}-", "kubeadm"), upgrade)
-            )
+            rollout.run(machine, mark_while(CONTROL_PLANE, UPDATE, install(f"{release}-", "kubeadm"), upgrade))
         rollout.await_return(machine)
 
     def _upgrade_kubelet(self, machine: Machine, release: str) -> None:
@@ -126,5 +125,5 @@ class KubernetesUpgraded:
         replace = (install(f"{release}-", "kubelet", "kubectl"), "systemctl daemon-reload", "systemctl restart kubelet")
         with rollout.watch.during("kubelet upgrade", machine):
             rollout.drain(machine)
-            rollout.run(machine, mark_while(KUBELET, "apt-get update", *configure, *replace))
+            rollout.run(machine, mark_while(KUBELET, UPDATE, *configure, *replace))
         rollout.await_return(machine)

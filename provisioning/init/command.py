@@ -72,7 +72,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
     settings |= {
         "name": name,
         "extends": [design_name],
-        "without": [*without, *(["page_cache"] if design.page_cache and not cache else [])],
+        "without": ["helm", *without, *(["page_cache"] if design.page_cache and not cache else [])],
         "hypervisor": access | settings["hypervisor"],
         "ssh": {"private_key": secrets.create_ssh_key("id_ed25519")},
         "wordpress": site | passwords,

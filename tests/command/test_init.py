@@ -57,7 +57,7 @@ def test_file_fits_the_host(host, tmp_path, design):
     assert [network.bridge for network in environment.networks.values()] == ["vmbr8", "vmbr7"]
     assert environment.machine("srvk8s-worker01").vmid == 1121
     assert max(machine.cores for machine in environment.machines) == 3
-    assert (environment.edge, environment.chaos.allowed) == (None, False)
+    assert (environment.edge, environment.helm, environment.chaos.allowed) == (None, None, False)
 
 
 @pytest.mark.parametrize(("name", "vmid"), [("debian-13-haproof", 9013), ("debian-12-haproof", 9014)])
