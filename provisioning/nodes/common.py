@@ -6,7 +6,7 @@ from typing import Any
 from pyinfra import host
 from pyinfra.operations import apt, files, server, systemd
 
-from environments.roles import ROLES
+from environments.roles import ROLES, Role
 from provisioning.nodes import facts
 from provisioning.nodes.job import AptSourceJob, NodeJob
 from provisioning.nodes.texts import (
@@ -20,11 +20,15 @@ from provisioning.nodes.texts import (
 
 # After a killed run, its apt may still run on the machine and keep the lock.
 RETRIES = {"_retries": 6, "_retry_delay": 10}
+# Their packages restart them, which empties a page cache or moves an address. `haproof update` does that in turn.
+ATTENDED = 'Unattended-Upgrade::Package-Blacklist { "varnish$"; "libvarnishapi"; "keepalived$"; };\n'
 
 
 def prepare(node: NodeJob) -> None:
     """The operations for every machine, before those of its role."""
     write_file("make apt wait for its lock", "/etc/apt/apt.conf.d/60haproof", 'DPkg::Lock::Timeout "300";\n')
+    if node.role in (Role.CONTROL_PLANE, Role.NDB_SQL, Role.TUNNEL):
+        write_file("limit unattended upgrades", "/etc/apt/apt.conf.d/61haproof-unattended", ATTENDED)
     # Debian deletes the backports of an old release after a year or two. Then each `apt-get update` fails.
     if host.get_fact(facts.BackportsListed):
         remove = f"sed -Ei '/^Suites:/s/ [a-z]+-backports\\b//' {facts.DEBIAN_SOURCES}"

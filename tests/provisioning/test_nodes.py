@@ -519,6 +519,14 @@ def test_crictl_is_installed_by_name(monkeypatch: pytest.MonkeyPatch, job: Job, 
     assert "cri-tools" in host.planned["install Kubernetes packages"]["packages"]
 
 
+def test_unattended_upgrades_restart_no_page_cache(monkeypatch: pytest.MonkeyPatch, job: Job) -> None:
+    host, node = FakeHost(), next(node for node in job.nodes if node.role is Role.TUNNEL)
+    host.plan_operations(monkeypatch, lambda: common.prepare(node))
+    patterns = re.findall(r'"(.+?)";', host.planned["limit unattended upgrades"]["src"].getvalue())
+    packages = ("varnish", "libvarnishapi3", "keepalived", "openssl")
+    assert [name for name in packages if not re.match("|".join(patterns), name)] == ["openssl"]
+
+
 def test_machine_can_have_virtual_address_while_its_service_works(tmp_path: Path) -> None:
     if subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode:
         pytest.skip("cannot create a network namespace")
