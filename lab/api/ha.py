@@ -240,7 +240,8 @@ def _add_rule_calls(app: FastAPI, cluster: Cluster) -> None:
     def read_rule(parameters: RuleOptionParameters) -> Entry:
         if parameters.type != "node-affinity":
             raise parameter_error({"type": "the lab has rules of type node-affinity only"})
-        return parameters.options()
+        # Like PVE, which enables a rule only for `delete=disable`.
+        return {key: value for key, value in parameters.options().items() if key != "disable" or parameters.disable}
 
     @app.get(path)
     def rules(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:

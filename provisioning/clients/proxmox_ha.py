@@ -44,6 +44,13 @@ class HaManager:
         """The settings of all rules or groups, by name."""
         return self._read(f"ha/{self.list_kind}s", self.list_kind)
 
+    def list_unmigrated_groups(self) -> list[str]:
+        """The groups of Proxmox VE 8 that are not rules yet; until they are, no rule can be written."""
+        try:
+            return sorted(self._read("ha/groups", "group")) if self.has_rules else []
+        except HypervisorError:  # the usual response: there are no groups any more
+            return []
+
     def list_differences(self, vmid: int, name: str, priorities: Mapping[str, int]) -> list[str]:
         """The settings in which Proxmox HA differs from what `manage` writes; all of them if it lacks the VM."""
         resource, hosts = self._declare(vmid, name, priorities)
@@ -69,6 +76,8 @@ class HaManager:
         ]
         # A rule names resources that exist, and a resource names a group that exists.
         for folder, key, value, exists, settings in changes if self.has_rules else reversed(changes):
+            if settings.pop("disable", None) and exists:  # Proxmox VE ignores `disable=0`
+                settings["delete"] = "disable"
             if exists:
                 self.hypervisor.change_cluster("put", f"ha/{folder}/{value}", **settings)
             else:

@@ -69,3 +69,12 @@ def check_managed_drives(environment: Environment, hypervisor: ProxmoxClient) ->
             remove = f"ha-manager remove vm:{machine.vmid}"
             remedy = f"qm disk move {machine.vmid} {key} {shared} --delete" if shared and storage else remove
             yield f"{machine.name} is under Proxmox HA, and its drive {key} is on {storage or 'its host'}: {remedy}"
+
+
+def check_groups_migrated(environment: Environment, hypervisor: ProxmoxClient) -> Iterator[str]:
+    """Proxmox HA accepts the rule that the build's last step writes."""
+    if environment.hypervisor.shared_storage and (groups := HaManager(hypervisor).list_unmigrated_groups()):
+        yield (
+            f"Proxmox HA accepts no rule until it has migrated its groups ({', '.join(groups)}): upgrade all hosts "
+            "to Proxmox VE 9, and see `journalctl -u pve-ha-crm`"
+        )

@@ -12,6 +12,7 @@ from provisioning.actions.machines import MachineContext, find_conflicts, list_v
 from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, locate_machines
 from provisioning.target.cluster_preflight import (
     check_cluster,
+    check_groups_migrated,
     check_managed_drives,
     check_shared_storages,
     check_spanning_networks,
@@ -84,6 +85,7 @@ class HypervisorFit:
                 yield from check_spanning_networks(environment, hypervisor, hosts)
                 yield from check_shared_storages(environment, hypervisor, hosts)
                 yield from check_managed_drives(environment, hypervisor)
+                yield from check_groups_migrated(environment, hypervisor)
         except PARSE_ERRORS as error:
             raise HypervisorError(
                 f"{environment.hypervisor.api_url} returned an unexpected description of its node; check "

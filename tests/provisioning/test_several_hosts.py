@@ -114,6 +114,25 @@ def test_machine_that_was_migrated_by_hand_stays_and_is_found(site):
     assert alone.vms()[113].on_node
 
 
+def test_disabled_rule_is_enabled_and_groups_that_block_rules_are_named(site, monkeypatch):
+    site.build()
+    hypervisor = site.open().hypervisor
+    (rule,) = hypervisor.cluster("ha/rules")
+    for disable in (1, 0):
+        hypervisor.change_cluster("put", f"ha/rules/{rule['rule']}", type=rule["type"], disable=disable)
+    assert site.build().changes["Proxmox HA declared"] == ("set disable of srv-nfs01 in Proxmox HA",)
+    assert not hypervisor.cluster("ha/rules")[0].get("disable")
+
+    read = type(hypervisor).cluster
+
+    def read_with_group(client, path, **more):
+        return [{"group": "old"}] if path == "ha/groups" else read(client, path, **more)
+
+    monkeypatch.setattr(type(hypervisor), "cluster", read_with_group)
+    with pytest.raises(BuildFailed, match=r"accepts no rule until it has migrated its groups \(old\)"):
+        site.build(plan=True)
+
+
 def test_changes_of_proxmox_ha_fail_their_scenarios(site):
     site.build()
     session = site.open()
