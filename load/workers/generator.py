@@ -37,6 +37,7 @@ from locust.exception import StopUser
 from locust.runners import MasterRunner, WorkerRunner
 
 from common.cpu_priority import prioritize_thread
+from common.version import read_release
 from load.plan import Plan
 from load.results.record import (
     CUT_OFF,
@@ -67,6 +68,7 @@ from load.workers.visit import (
 )
 
 unpatched_getaddrinfo = get_original("socket", "getaddrinfo")
+RELEASE = read_release(Path(__file__).parents[2])
 HEAD_START_S = 1.0  # from sending the plan to the first visitor
 GRACE_S = 5.0  # for the last responses, after their own timeout
 BATCH = 8  # visitors that start together, at most, if all of them are due already
@@ -221,7 +223,7 @@ class Worker:
         self._chosen = self._choose_functions()
 
     def set_start(self, start_at: float) -> None:
-        """Set second 0. It is given as a time of day, which all machines share, and kept on the monotonic clock."""
+        """Set second 0. It is given as a time of day by this computer, and kept on the monotonic clock."""
         self._started_s = time.monotonic() + (start_at - time.time())
 
     def elapsed_s(self, at_s: float | None = None) -> float:
@@ -344,7 +346,7 @@ def work(host: str, port: int, secret: str) -> int:
 
     def on_start(environment: Environment, msg: Any, **_: Any) -> None:
         assert Visitors.worker is not None
-        Visitors.worker.set_start(msg.data["start_at"])
+        Visitors.worker.set_start(time.time() + msg.data["delay_s"])  # the clocks of computers differ
 
     def send_counters() -> None:
         while True:
@@ -355,7 +357,7 @@ def work(host: str, port: int, secret: str) -> int:
     runner.register_message("plan", on_plan)
     runner.register_message("begin", on_start)
     gevent.spawn(send_counters)
-    runner.send_message("connected", secret)  # only now is this worker ready to receive the plan
+    runner.send_message("connected", f"{secret}\n{RELEASE}")  # only now is this worker ready to receive the plan
     runner.greenlet.join()
     return 0
 
@@ -399,10 +401,14 @@ class Coordinator:
         """Call `function` with the data of a message, if its worker knows the secret."""
         self._runner.register_message(message, lambda msg, **_: msg.node_id in self._connected and function(msg.data))
 
-    def _on_connected(self, msg: Any, **_: Any) -> None:
+    def _on_connected(self, msg: Any, **__: Any) -> None:
         """Add a worker. Stops the run if there is one too many: Locust would let it replace another one."""
-        if not compare_digest(str(msg.data).encode(), self._secret.encode()):
+        secret, _, release = str(msg.data).partition("\n")
+        if not compare_digest(secret.encode(), self._secret.encode()):
             self.stop("a worker connected without this run's secret; give `load run` and `load work` the same one")
+            return
+        if release != RELEASE:
+            self.stop(f"a worker has another release of haproof ({release or 'an older one'}); install {RELEASE} there")
             return
         self._connected.add(msg.node_id)
         if len(self._connected) > self._plan.workers:
@@ -457,7 +463,7 @@ class Coordinator:
         """Set second 0 in the near future, start the workers, and return at second 0."""
         start_at = time.time() + HEAD_START_S
         self._header = self._header.model_copy(update={"began": datetime.fromtimestamp(start_at, UTC)})
-        self._runner.send_message("begin", {"start_at": start_at})
+        self._runner.send_message("begin", {"delay_s": start_at - time.time()})
         self._runner.start(self._plan.workers, spawn_rate=self._plan.workers)
         gevent.sleep(max(0.0, start_at - time.time()))
         sys.stderr.write(f"{STARTED}\n")

@@ -391,6 +391,30 @@ def test_worker_with_a_wrong_secret_does_not_receive_the_administrators_password
 # Remote workers
 
 
+def test_worker_of_another_release_stops_the_run(tmp_path: Path) -> None:
+    address = CoordinatorAddress(port=find_free_port(), remote_workers=1, secret=SECRET, ready_timeout_s=60)
+    command = [sys.executable, "-c", INTRUDER_PROGRAM, str(address.port), f"{SECRET}\n0.0.1"]
+    with subprocess.Popen(command, cwd=ROOT) as worker:
+        with pytest.raises(LoadNotStarted) as raised:
+            run(create_plan("http://127.0.0.1:9/"), HEADER, tmp_path / "run", lambda _: None, address)
+        worker.kill()
+    assert "a worker has another release of haproof (0.0.1)" in str(raised.value)
+
+
+def test_worker_whose_clock_is_an_hour_behind_sends_its_share(tmp_path: Path) -> None:
+    address = CoordinatorAddress(port=find_free_port(), remote_workers=1, secret=SECRET, ready_timeout_s=60)
+    program = (
+        "import time; now = time.time; time.time = lambda: now() - 3600\n"
+        f"from load.workers.generator import work; work('127.0.0.1', {address.port}, {SECRET!r})"
+    )
+    with site() as server, subprocess.Popen([sys.executable, "-c", program], cwd=ROOT) as worker:
+        try:
+            run(create_plan(url(server)), HEADER, tmp_path / "run", lambda _: None, address)
+        finally:
+            worker.kill()
+    assert summarize_record(read(tmp_path / "run")).requests == 60
+
+
 def test_remote_workers_send_their_share_and_exit_with_the_run(tmp_path: Path) -> None:
     address = CoordinatorAddress(port=find_free_port(), remote_workers=2, secret=SECRET)
     command = [sys.executable, "-m", "load", "work", f"127.0.0.1:{address.port}", "--workers", "2"]
