@@ -15,6 +15,7 @@ from chaos.timers import (
     address_takeover,
     after_host_boot,
     api_node_lost,
+    api_server_frozen,
     controllers_moved,
     data_node_disk_full,
     data_node_killed,
@@ -270,6 +271,13 @@ def _control_plane_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     return {**_visitor_budgets(context), **dict.fromkeys(API, budget)}
 
 
+def _frozen_api_budgets(context: BudgetContext) -> Mapping[str, Budget]:
+    """The site needs no API server. Another one takes over if the API has a virtual address."""
+    moves = Role.CONTROL_PLANE in context.roles.holders
+    budget = api_server_frozen(context.timers) if moves else outage_until_restart(context.hold_s, catching_up=15.0)
+    return dict.fromkeys(VISITORS, NO_OUTAGE) | dict.fromkeys(API, budget)
+
+
 def _sql_node_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     """Another SQL node takes over; without one, the site has no database until it is back."""
     if context.has_substitute(Role.NDB_SQL):
@@ -488,6 +496,12 @@ DRILLS: Mapping[str, Drill] = {
             "the master that is the API's endpoint and announces the virtual address loses its power",
             (FaultStep("power cut", "API endpoint that announces", 30),),
             _control_plane_budgets,
+        ),
+        Drill(
+            "endpoint-api-frozen",
+            "the API server at the API's endpoint freezes",
+            (FaultStep("kube-apiserver frozen", "API endpoint", 35),),
+            _frozen_api_budgets,
         ),
         # Reboots
         Drill(

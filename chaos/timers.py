@@ -203,6 +203,12 @@ def api_node_lost(timers: Timers) -> Budget:
     return Budget({**virtual_address_moved(timers).parts, **etcd_election(timers).parts}, takeover=True)
 
 
+def api_server_frozen(timers: Timers) -> Budget:
+    """The API server at the virtual address is frozen: after three failed checks of 4 s each, the address moves."""
+    noticed = _budget(next_check=2.0, three_failed_checks=12.0)
+    return Budget({**noticed.parts, **virtual_address_moved(timers).parts}, takeover=True)
+
+
 def sql_node_lost(timers: Timers) -> Budget:
     """The SQL node that the site uses is down, and another one gets its address.
 
