@@ -109,7 +109,9 @@ def tools() -> None:
 
     Drills inject network faults with nftables. With arping they find the machine that has a virtual address.
     """
-    install_packages("install tools for drills", ["iputils-arping", "nftables"])
+    install_packages(
+        "install tools for drills", ["curl", "iproute2", "iputils-arping", "nftables", "procps", "python3"]
+    )
     if host.get_fact(facts.HasAgentPort):
         install_packages("install the guest agent", [GUEST_AGENT])
         # The installation does not start it: its unit is static, and udev starts it at boot.

@@ -7,17 +7,14 @@ from environments.roles import Role
 from provisioning.nodes import facts, helm
 from provisioning.nodes.common import add_source, install_packages, run_after, write_file, write_unit_file
 from provisioning.nodes.job import SYSCTLS, Job, KubernetesJob, NodeJob
+from provisioning.nodes.packages import CONTAINERD_PACKAGE, KUBERNETES_PACKAGES, KUBERNETES_TOOLS, REGISTRIES
 from provisioning.nodes.texts import render
 
 CONTAINERD_CONFIG = "/etc/containerd/config.toml"
-CONTAINERD_PACKAGE = "containerd.io"
 KUBELET_DROP_IN = "/etc/systemd/system/kubelet.service.d/20-runtime.conf"
 CERTIFICATES = "haproof-certificates"  # the units that renew them
-KUBERNETES_PACKAGES = ["kubelet", "kubeadm", "kubectl"]
-KUBERNETES_TOOLS = ["cri-tools", "kubernetes-cni"]  # newer packages of kubeadm do not bring crictl
 # The document names the package “pgp”, which Debian 12 does not have; gnupg replaces it.
-PREREQUISITES = ["ca-certificates", "containerd", "curl", "gnupg", "nfs-common"]
-REGISTRIES = ["docker.io", "quay.io", "registry.k8s.io"]
+PREREQUISITES = ["ca-certificates", "containerd", "curl", "gnupg", "iptables", "nfs-common", "openssl"]
 
 
 def prepare(job: Job, node: NodeJob) -> None:

@@ -7,13 +7,12 @@ from pyinfra.operations import files, server, systemd
 
 from provisioning.nodes.common import add_source, install_packages, write_file, write_unit_file
 from provisioning.nodes.job import Job, NdbJob, NodeJob
+from provisioning.nodes.packages import DATA_PACKAGES, MANAGEMENT_PACKAGES
 from provisioning.nodes.texts import SQL_PACKAGES, connect_string, digest, member, ndb_config, render
 
 CONFIG = "/etc/mysql/ndb-config.ini"
 SQL_CONFIG = "/etc/mysql/haproof.cnf"
 # Named as MySQL's own apt repository names them.
-MANAGEMENT_PACKAGES = ["mysql-cluster-community-management-server", "mysql-cluster-community-client"]
-DATA_PACKAGES = ["mysql-cluster-community-data-node", "mysql-cluster-community-client"]
 
 
 def prepare_management(job: Job, node: NodeJob) -> None:
