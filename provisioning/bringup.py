@@ -49,6 +49,7 @@ from provisioning.edge.forms import FormsClosed, FormsOpened
 from provisioning.edge.publish import AccessDeclared, ConnectorRunning, PublicHostReady, TunnelDeclared
 from provisioning.page_cache.address import AddressAtCaches, AddressAtMetalLb, CacheServiceDeclared
 from provisioning.page_cache.leftovers import CachesRemoved
+from provisioning.remote.needs import list_remote_errors
 from provisioning.target.edits import EditsChecked
 from provisioning.target.preflight import HypervisorFit
 from provisioning.target.record import TargetRecorded
@@ -110,7 +111,7 @@ def create_actions(
     restore = RestoreRecord(restored, survey) if restored else None
     rollout = Rollout(survey, cluster, (ndb, api, ready, DnsSpread(cluster), ready, site, *public), watch)
     return [
-        HypervisorFit(machines),
+        HypervisorFit(machines, list_other_errors=list_remote_errors),
         EditsChecked(survey, "file compared with the target", remarks=True),
         CommandsEnded(survey),
         PackageKeysChecked(prepared),

@@ -267,14 +267,19 @@ class TemplateMade:
         hypervisor.call("put", f"qemu/{template.vmid}/config", tags=TEMPLATE_TAG)
         hypervisor.task("post", f"qemu/{template.vmid}/template")
 
+    def has_image(self) -> bool:
+        """Whether the import storage has the cloud image; raises HypervisorError."""
+        description = self.context.environment.hypervisor
+        content = self.context.hypervisor.call("get", f"storage/{description.import_storage}/content")
+        return any(row["volid"].endswith(f":import/{basename(str(description.template.image_url))}") for row in content)
+
     def _image(self) -> str:
         """The volume id of the image in the import storage; downloads it if it is missing."""
         hypervisor, description = self.context.hypervisor, self.context.environment.hypervisor
         url = str(description.template.image_url)
         filename = basename(url)
         volume = f"{description.import_storage}:import/{filename}"
-        content = hypervisor.call("get", f"storage/{description.import_storage}/content")
-        if any(row["volid"] == volume for row in content):
+        if self.has_image():
             return volume
         kind, _, value = description.template.image_checksum.partition(":")
         if kind == "url":

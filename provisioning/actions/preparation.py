@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 import textwrap
+import threading
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -48,6 +49,7 @@ from provisioning.target.survey import NDB_ROLES, Survey
 
 LOG = logging.getLogger(__name__)
 TIMEOUT_S = 1200
+SAVED_KEYS_LOCK = threading.RLock()  # keys are downloaded in parallel, and saved in one file
 PRIMARY_KEY_PACKET = 6
 ARMORED_KEY = re.compile(
     r"-----BEGIN PGP PUBLIC KEY BLOCK-----\n(?:\w+: .*\n)*\n([A-Za-z0-9+/\n]+=*)\n(?:=.{4}\n)?"
@@ -307,7 +309,7 @@ def signing_key(source: AptSource, state: State) -> str:
     first build counts. `state` keeps the accepted key, for builds while its publisher does not respond.
     """
     url = str(source.key_url)
-    saved = json.loads(state.package_keys.read_text()) if state.package_keys.exists() else {}
+    saved = _read_saved_keys(state)
     try:
         reply = requests.get(url, timeout=30)
         reply.raise_for_status()
@@ -330,8 +332,14 @@ def signing_key(source: AptSource, state: State) -> str:
             f'set key_sha256 = "{digest_}" beside key_url'
         )
     if saved.get(url) != key:
-        state.package_keys.write_text(json.dumps({**saved, url: key}, indent=1))
+        with SAVED_KEYS_LOCK:
+            state.package_keys.write_text(json.dumps({**_read_saved_keys(state), url: key}, indent=1))
     return key
+
+
+def _read_saved_keys(state: State) -> dict[str, str]:
+    with SAVED_KEYS_LOCK:
+        return json.loads(state.package_keys.read_text()) if state.package_keys.exists() else {}
 
 
 def digest_primary_keys(armored: str) -> str:

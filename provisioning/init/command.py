@@ -24,6 +24,7 @@ from provisioning.init.host import fit_to_host
 from provisioning.init.questions import NoAnswer, Questions
 from provisioning.init.secrets import SecretsFolder
 from provisioning.init.versions import flatten, read_supported_versions
+from provisioning.remote.needs import list_remote_errors
 from provisioning.session import EXPECTED_ERRORS, open_session
 from provisioning.target.preflight import HypervisorFit
 
@@ -35,7 +36,8 @@ def run(name: str, design: str, given: Mapping[str, str], folder: Path) -> int:
         typer.echo(f"Wrote {file.name}. Its passwords and its SSH key are in {name}.secrets/.")
         session = open_session(str(file))
         machines = session.environment.machines
-        HypervisorFit(MachineContext(session.environment, machines, session.hypervisor, session.shell)).pending()
+        context = MachineContext(session.environment, machines, session.hypervisor, session.shell)
+        HypervisorFit(context, list_other_errors=list_remote_errors).pending()
     except (*EXPECTED_ERRORS, NoAnswer, SecretMissing) as error:
         typer.echo(str(error), err=True)
         return 1

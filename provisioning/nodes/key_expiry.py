@@ -52,13 +52,38 @@ def read_signing_time(armored: str) -> datetime | None:
     """When a text such as apt's `InRelease` was first signed; None if it has no signature that can be read."""
     try:
         times = [
-            int.from_bytes(dict(_split_subpackets(body[6 : 6 + int.from_bytes(body[4:6])]))[CREATED][:4])
+            int.from_bytes(_read_signature(body)[1][CREATED][:4])
             for kind, body in _split_packets(_decode(SIGNATURE_BLOCK, armored))
             if kind == SIGNATURE and body[0] == VERSION
         ]
     except (ValueError, LookupError):
         return None
     return datetime.fromtimestamp(min(times), UTC) if times else None
+
+
+def list_unknown_signers(signed: str, key: str) -> list[str]:
+    """The ids of the keys that have signed a text, if `key` has none of them; empty also if that cannot be read."""
+    try:
+        keys = [body for kind, body in _split_packets(_decode(BLOCK, key)) if kind in (PRIMARY_KEY, SUBKEY)]
+        signatures = [body for _, body in _split_packets(_decode(SIGNATURE_BLOCK, signed))]
+        if not keys or any(body[0] != VERSION for body in (*keys, *signatures)):
+            return []
+        signers, known = {_read_signature(body)[0] for body in signatures}, {b"", *map(_compute_key_id, keys)}
+    except (ValueError, LookupError, OverflowError):
+        return []
+    return [] if signers & known else sorted(signer.hex().upper() for signer in signers)
+
+
+def _compute_key_id(body: bytes) -> bytes:
+    return hashlib.sha1(b"\x99" + len(body).to_bytes(2) + body, usedforsecurity=False).digest()[-8:]
+
+
+def _read_signature(body: bytes) -> tuple[bytes, dict[int, bytes]]:
+    """The id of its key, and the subpackets that it covers."""
+    end = 6 + int.from_bytes(body[4:6])
+    signed = dict(_split_subpackets(body[6:end]))
+    fields = dict(_split_subpackets(body[end + 2 : end + 2 + int.from_bytes(body[end : end + 2])])) | signed
+    return fields.get(ISSUER) or fields.get(ISSUER_FINGERPRINT, b"")[-8:], signed
 
 
 def _decode(blocks: re.Pattern[str], armored: str) -> bytes:
@@ -71,15 +96,12 @@ def _list_parts(packets: bytes) -> list[KeyPart]:
     for kind, body in _split_packets(packets):
         if kind == PRIMARY_KEY:
             primary = KeyPart(int.from_bytes(body[1:5]), None)
-            key_id = hashlib.sha1(b"\x99" + len(body).to_bytes(2) + body, usedforsecurity=False).digest()[-8:]
+            key_id = _compute_key_id(body)
             parts.append(primary)
         elif kind == SUBKEY:
             parts.append(KeyPart(int.from_bytes(body[1:5]), primary))
         elif kind == SIGNATURE and body[0] == VERSION and body[1] in SELF_SIGNATURES:
-            end = 6 + int.from_bytes(body[4:6])
-            signed = dict(_split_subpackets(body[6:end]))
-            fields = dict(_split_subpackets(body[end + 2 : end + 2 + int.from_bytes(body[end : end + 2])])) | signed
-            issuer = fields.get(ISSUER) or fields.get(ISSUER_FINGERPRINT, b"")[-8:]
+            issuer, signed = _read_signature(body)
             part, time = parts[-1], int.from_bytes(signed.get(CREATED, b""))
             # A signature directly on the key often only names who may revoke it.
             if issuer == key_id and time >= part.signed and (body[1] != 0x1F or LIFETIME in signed):

@@ -1,7 +1,7 @@
 """Checks the requirements on the Proxmox VE hosts before a build changes anything."""
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -29,18 +29,24 @@ MACHINE_PRIVILEGES = (
 
 @dataclass(frozen=True)
 class HypervisorFit:
-    """Checks the hypervisor's version, storages, bridges and size, and the token's privileges."""
+    """Checks the hypervisor's version, storages, bridges and size, and the token's privileges.
+
+    The errors of `list_other_errors` come in the same message, so that one run shows all.
+    """
 
     context: MachineContext
     name: str = "hypervisor checked"
+    list_other_errors: Callable[[MachineContext], Sequence[str]] = lambda _: ()
 
     def pending(self) -> Sequence[str]:
         """No lines; raises ActionFailed with all missing requirements, and logs warnings if resources are short."""
-        if missing := list(dict.fromkeys(self._missing())):
-            raise ActionFailed(
-                f"{self.context.environment.hypervisor.api_url} is not ready, and nothing was changed:\n- "
-                + "\n- ".join(missing)
-            )
+        found = {
+            f"{self.context.environment.hypervisor.api_url} is not ready": list(dict.fromkeys(self._missing())),
+            "the build cannot get all that it needs": self.list_other_errors(self.context),
+        }
+        lists = ["\n- ".join([f"{what}, and nothing was changed:", *lines]) for what, lines in found.items() if lines]
+        if lists:
+            raise ActionFailed("\n".join(lists))
         return []
 
     def apply(self) -> None:

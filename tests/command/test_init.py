@@ -83,7 +83,7 @@ def test_design_with_a_provider_gets_the_versions_from_it(host, tmp_path, monkey
     entered = []
     provider = SimpleNamespace(enter=lambda **options: entered.append(options))
     monkeypatch.setattr("provisioning.init.command.import_provider", lambda _: provider)
-    environment = init(tmp_path, "lab")
+    environment = init(tmp_path, "lab", cloudflare_token="env:PVE_TOKEN")
     assert entered == [{"source": "build", "kubernetes": "1.36"}] == [environment.hypervisor.provider_options]
     assert environment.kubernetes == load_environment(find_environment("supported")).kubernetes
 
@@ -97,7 +97,7 @@ def test_page_cache_is_offered_and_keeps_tunnel_machines_without_a_public_host(h
 @pytest.mark.parametrize(("given", "has_cache"), [({}, True), ({"page_cache": "no"}, False)])
 def test_design_with_a_page_cache_has_it_unless_refused(host, tmp_path, monkeypatch, given, has_cache):
     monkeypatch.setattr("provisioning.init.command.import_provider", lambda _: SimpleNamespace(enter=lambda **_: None))
-    assert bool(init(tmp_path, "cached", **given).page_cache) is has_cache
+    assert bool(init(tmp_path, "cached", cloudflare_token="env:PVE_TOKEN", **given).page_cache) is has_cache
 
 
 def test_secrets_are_private_and_not_in_the_file(host, tmp_path):

@@ -1,0 +1,1 @@
+"""Checks everything outside the target that a build needs, before it creates a machine."""
