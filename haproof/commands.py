@@ -1,6 +1,7 @@
 """The commands of `haproof`. Each calls the code of `python -m …` or `pytest`, and imports it only when it runs."""
 
 import importlib
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -89,7 +90,7 @@ def init(
     """Write the environment file of a new site.
 
     Reads nodes, storages, bridges and free VM ids from Proxmox VE, and asks for what no option says. Creates passwords
-    and an SSH key in the folder NAME.secrets. Then checks the host; nothing is changed there.
+    and an SSH key in the folder NAME.secrets. Then checks the host and all downloads; nothing is changed there.
     """
     given = {key: value for key, value in locals().items() if key not in ("name", "design") and value}
     from provisioning.init.command import run
@@ -114,11 +115,9 @@ def build(
 
     A second run changes nothing. After a failure or Ctrl-C, run the same command again to continue.
     """
-    from provisioning.__main__ import main as build_target
-
     own_drills = _describe_own_drills(env)
     try:
-        build_target(env, plan=plan, yes=yes, give_up=give_up, as_json=as_json)
+        _build_target(env, plan=plan, yes=yes, give_up=give_up, as_json=as_json)
     except typer.Exit as end:
         if own_drills and plan and not as_json and end.exit_code != 1:
             typer.echo(own_drills, err=True)
@@ -132,9 +131,7 @@ def update(env: Env = DEFAULT_ENV, plan: Plan = False, yes: Yes = False, as_json
     After a build, each machine in turn gets all updates of its packages, and restarts. To measure what visitors notice
     of that, run `haproof chaos run update` instead.
     """
-    from provisioning.__main__ import main as build_target
-
-    build_target(env, plan=plan, yes=yes, as_json=as_json, update=True)
+    _build_target(env, plan=plan, yes=yes, as_json=as_json, update=True)
 
 
 @app.command(context_settings=TO_PYTEST)
@@ -187,6 +184,21 @@ def heal(env: Env = DEFAULT_ENV) -> None:
 
 
 @app.command()
+def report(
+    env: Env = DEFAULT_ENV,
+    out: Annotated[Path | None, typer.Option(metavar="FILE", help="New file; by default in this folder.")] = None,
+) -> None:
+    """Write a file for a bug report, without secrets.
+
+    It has versions, settings, the plan, the last build and test run, and the machines' recent errors. Nothing is sent,
+    and nothing is changed.
+    """
+    from haproof.report import run
+
+    raise typer.Exit(run(env, out))
+
+
+@app.command()
 def withdraw(
     pages: Annotated[list[str] | None, typer.Argument(metavar="URL...", help="URLs or paths of pages.")] = None,
     env: Env = DEFAULT_ENV,
@@ -211,9 +223,7 @@ def restore(
     yes: Yes = False,
 ) -> None:
     """Build a new target with the site of a backup or a folder."""
-    from provisioning.__main__ import main as build_target
-
-    build_target(env, plan=plan, yes=yes, restore=source)
+    _build_target(env, plan=plan, yes=yes, restore=source)
 
 
 @app.command()
@@ -229,6 +239,14 @@ def remove(
 
 for group, summary in GROUPS.items():
     app.add_typer(typer.Typer(), name=group, help=summary)
+
+
+def _build_target(env: str, *, plan: bool, **options: Any) -> None:
+    from haproof.build_log import keep_log
+    from provisioning.__main__ import main as build_target
+
+    with nullcontext() if plan else keep_log(env):
+        build_target(env, plan=plan, **options)
 
 
 def _describe_own_drills(env: str) -> str:

@@ -1,0 +1,131 @@
+"""`haproof report`: one text file with what a maintainer needs after a failed build or drill."""
+
+import json
+import os
+import platform
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stderr
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from io import StringIO
+from pathlib import Path
+
+import typer
+from rich.console import Console
+
+from certificate.output.evidence import OUT
+from certificate.versions import list_components, read_software_version, read_version
+from environments.load import find_environment, load_environment, read_settings
+from environments.model import Environment, Machine
+from haproof.build_log import create_filter, find_log
+from haproof.launcher import TREE
+from nightly import runs
+from provisioning.report import ProgressPrinter
+from provisioning.session import EXPECTED_ERRORS, Session, open_session
+
+LIMIT_S = 30  # for each command on a machine
+PART_MAX = 200_000  # characters
+RESULTS = ("certificate.json", "verdict.json")
+ERRORS = """
+    grep PRETTY_NAME /etc/os-release; uname -r; df -hl -x tmpfs -x overlay
+    dpkg-query -W 'kube*' 'cri-tools' 'containerd*' 'mysql-cluster*' 'keepalived' 'varnish' 2> /dev/null | grep '\t.'
+    systemctl --failed --no-legend --plain
+    journalctl --quiet --no-pager --utc --since -24h --priority warning --lines 60
+    journalctl --quiet --no-pager --utc --since -24h --lines 3000 --unit 'kubelet*' --unit 'containerd*' \\
+        --unit 'ndb*' --unit 'mysql*' --unit 'haproof*' --unit 'cloudflared*' | grep -iE 'error|fail' | tail -n 40
+"""
+
+
+def run(env: str, file: Path | None) -> int:
+    """Write the report, and list its parts; returns the exit code."""
+    try:
+        path = find_environment(env)
+        environment = load_environment(path)
+        file = file or Path(f"haproof-report-{environment.name}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.txt")
+        if file.exists() or not file.parent.is_dir():
+            typer.echo(f"--out: expected a new file in a folder that exists, found {file}", err=True)
+            return 1
+        hide, parts = create_filter(environment), {}
+        for title, text in _collect(path, environment):
+            typer.echo(f"- {title}")
+            parts[title] = _shorten(hide(text).strip()) or "none"
+        parts = {"content": "\n".join(f"- {title}" for title in parts), **parts}
+        with open(file, "x", encoding="utf-8", errors="replace", opener=partial(os.open, mode=0o600)) as stream:
+            stream.writelines(f"===== {title}\n{text}\n\n" for title, text in parts.items())
+    except EXPECTED_ERRORS as error:
+        typer.echo(str(error), err=True)
+        return 1
+    typer.echo(f"Wrote {file}, and sent nothing.")
+    typer.echo("Secrets are removed, names and addresses are not: read it before you share it.")
+    return 0
+
+
+def _collect(path: Path, environment: Environment) -> Iterator[tuple[str, str]]:
+    """The title and the text of each part."""
+    yield "version of haproof", f"{read_software_version(TREE)}\n{platform.platform()}"
+    # Not the file's own text: a comment may hold a password.
+    yield f"settings of {path.name}", json.dumps(read_settings(path), indent=1, ensure_ascii=False, default=str)
+    yield "last build", _read(find_log(path))
+    folders = [folder for out in (OUT, runs.OUT) for folder in (out / environment.name).glob("[0-9]*Z*")]
+    for folder in sorted(folders, key=lambda folder: folder.name)[-1:]:
+        for result in (file for name in RESULTS for file in sorted(folder.rglob(name))):
+            yield f"last test run: {result}", _read(result)
+        logs = sorted(folder.glob("logs/*.txt"))
+        yield f"last test run: logs in {folder}", "\n".join(f"--- {log.name}\n{_read(log)}" for log in logs)
+    try:
+        session = replace(open_session(str(path), start=False), limit_s=LIMIT_S, read_only=True)
+        vms = session.hypervisor.vms()
+    except EXPECTED_ERRORS as error:
+        yield "why the target cannot be read", str(error)
+        return
+    own = {vmid: vm.status for vmid, vm in vms.items() if session.environment.tag in vm.tags}
+    states = {machine: own.get(machine.vmid, "missing") for machine in environment.machines}
+    running = [machine for machine, state in states.items() if state == "running"]
+    yield "states of machines", "\n".join(f"{machine.name}: {state}" for machine, state in states.items())
+    yield "versions of the target", _attempt(partial(_read_versions, session, is_whole=len(running) == len(states)))
+    yield "plan", _plan(session)
+    with ThreadPoolExecutor() as pool:
+        texts = pool.map(_attempt, (partial(_read_errors, session, machine) for machine in running))
+        yield from zip((f"recent errors of {machine.name}" for machine in running), texts, strict=True)
+
+
+def _attempt(read: Callable[[], str]) -> str:
+    try:
+        return read()
+    except EXPECTED_ERRORS as error:
+        return str(error)
+    except Exception:  # noqa: BLE001 - a crash may be what the report is about
+        return traceback.format_exc()
+
+
+def _read(file: Path) -> str:
+    return _attempt(partial(file.read_text, encoding="utf-8", errors="replace")) if file.exists() else ""
+
+
+def _read_versions(session: Session, *, is_whole: bool) -> str:
+    """The addresses of machines that do not run may be those of others, so only the hypervisor is asked then."""
+    components = list_components(session) if is_whole else {"Proxmox VE API": session.hypervisor.version}
+    return "\n".join(f"{name}: {read_version(read)}" for name, read in components.items())
+
+
+def _plan(session: Session) -> str:
+    def plan() -> str:
+        with session.locked("planning", writes=False):
+            return f"changes: {session.build(ProgressPrinter(Console(file=output), plan=True), plan=True).changed}"
+
+    with redirect_stderr(StringIO()) as output:
+        end = _attempt(plan)
+    return output.getvalue() + end
+
+
+def _read_errors(session: Session, machine: Machine) -> str:
+    done = session.shell.run(machine, ERRORS)
+    return done.stdout + done.stderr
+
+
+def _shorten(text: str) -> str:
+    """Call it after secrets are removed: half of one would not be recognised."""
+    return text if len(text) <= PART_MAX else f"{text[: PART_MAX // 2]}\n(shortened)\n{text[-PART_MAX // 2 :]}"
