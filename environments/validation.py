@@ -27,6 +27,7 @@ from environments.model import (
 )
 from environments.roles import ROLES, Role
 from environments.secret import SECRET_LENGTH_MIN, SecretMissing, SecretRef
+from environments.target import Target
 
 # The build writes these into [ndbd default]. The management server rejects a file that has a key twice.
 OWN_PARAMETERS = frozenset(
@@ -336,7 +337,7 @@ def secret_references(value: Any, key: str = "") -> Iterator[tuple[str, SecretRe
             yield from secret_references(inner, f"{key}.{name}" if key else name)
 
 
-def check_secrets(environment: Environment) -> Iterator[InvalidSetting]:
+def check_secrets(environment: Target) -> Iterator[InvalidSetting]:
     """Secrets that cannot be read now, or are too short. `backup.variables` may also have short names and regions.
 
     Only nights need the secrets of [nightly], and report them: other commands work without.

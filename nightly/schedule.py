@@ -14,7 +14,7 @@ from pathlib import Path
 from jinja2 import Environment as Templates
 from jinja2 import FileSystemLoader, StrictUndefined
 
-from environments.model import Environment
+from environments.target import Target
 from environments.validation import secret_references
 from nightly.memory import NightError
 from nightly.runs import OUT
@@ -64,7 +64,7 @@ class Schedule:
     With `for_user`, the units are those of the user's own systemd.
     """
 
-    environment: Environment
+    environment: Target
     env: str
     chaos: str = ""
     for_user: bool = False
