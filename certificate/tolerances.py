@@ -17,6 +17,15 @@ ADDRESS_CLAIM_MAX_S = 0.25
 SHARE_DEVIATIONS = 5.0
 # With so much CPU time taken from the computer that measures, a failure may be that computer's.
 CPU_TAKEN_MIN_PERCENT = 20.0
+# Where the target runs on the computer that measures: the share of the time from which it is overloaded, because some
+# task waits for a processor, or all wait for a disk or for memory.
+CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT = 80.0, 25.0
+# A probe that is sent later than this, and later than the next one is due, has not measured its time.
+PROBE_LATE_MAX_S = RESPONSE_MAX_S / 2
+# A page cache waits two seconds for WordPress before it serves an old page.
+STORED_PAGE_MAX_S = 2.0 + RESPONSE_MAX_S
+# So long without a failure starts a drill, and ends each round: enough for three results of the slowest probe.
+STEADY_S = 6.0
 # Normally undoing a fault takes seconds; if it takes longer, an outage may be the hypervisor's fault.
 HEAL_MAX_S = 60.0
 
@@ -28,12 +37,14 @@ TOLERANCES = (
     "if it is the only failure of its service, or the only one while no fault is injected.",
     f"The share of failed requests may exceed the share of lost replicas by {SHARE_DEVIATIONS:g} standard deviations, "
     "as requests are sent to replicas at random.",
-    f"A failure is inconclusive if the probes were late, if other virtual machines took {CPU_TAKEN_MIN_PERCENT:g} % of "
-    f"the measuring computer's CPU time, or if undoing the fault took more than {HEAL_MAX_S:g} s. "
-    "That certifies nothing.",
+    "Requests that were not measured are judged as served and as failed; if the results differ, the drill is "
+    f"inconclusive, which certifies nothing. These are requests that were sent over {PROBE_LATE_MAX_S:g} s late or not "
+    f"at all, and failures after the first {HEAL_MAX_S:g} s of a repair or while the measuring computer had "
+    f"{CPU_TAKEN_MIN_PERCENT:g} % of CPU steal. If the target runs on that computer, also failures at "
+    f"{CPU_WAIT_MIN_PERCENT:g} % of CPU wait, or {STALL_MIN_PERCENT:g} % of disk or memory wait.",
 )
 # Of a target with a page cache.
 CACHE_TOLERANCES = (
     f"For stored pages, no failed request is forgiven. While another cache takes over, a pause of {RESPONSE_MAX_S:g} s "
-    "is an outage.",
+    f"is an outage. Where readers are allowed no outage, a page may take {STORED_PAGE_MAX_S:g} s.",
 )

@@ -88,16 +88,21 @@ def plan_step(name: str, machine: Machine, hold_s: float = 0.0) -> PlannedFault:
 
 @dataclass
 class RecordedSteps(Watch):
-    """Writes each step into a drill's record; `await_recovery` ends its round. Both are set when the record begins."""
+    """Writes each step into a drill's record. The fields with a default are set when the record begins.
+
+    `await_recovery` ends a round. `check_guards` raises DrillStopped if no further step may start.
+    """
 
     say: Callable[[str], None]
     event_writer: EventWriter | None = None
     await_recovery: Callable[[], None] = lambda: None
+    check_guards: Callable[[], None] = lambda: None
 
     @contextmanager
     def during(self, step: str, machine: Machine) -> Iterator[None]:
         """A step that fails stays in the record as a fault that was never undone."""
         assert self.event_writer, "no action before the drill's work has steps"
+        self.check_guards()
         fault = plan_step(step, machine)
         self.say(f"{step}: {machine.name}")
         record_fault(self.event_writer, fault, "inject")
@@ -118,6 +123,7 @@ class MaintenanceRun(DrillRun):
     _lines: Sequence[str] = field(default=(), init=False)
     _work: Sequence[Action] = field(default=(), init=False)
     _watch: RecordedSteps = field(init=False)
+    _working_since_s: float | None = field(default=None, init=False)
 
     def _prepare_target(self) -> tuple[RoleSnapshot, Timers]:
         """The rest of the build comes before the probes. It also finishes what a run that was killed has left."""
@@ -133,17 +139,23 @@ class MaintenanceRun(DrillRun):
     def _describe(self, rounds: Sequence[Sequence[PlannedFault]]) -> Sequence[str]:
         return self._lines
 
+    def _get_faulty_since_s(self) -> float | None:
+        """All of the work counts: `chaos.stop_after_s` ends it before the next step."""
+        return self._working_since_s
+
     def _run_rounds(
         self, event_writer: EventWriter, rounds: Sequence[Sequence[PlannedFault]], intervals_s: Mapping[str, float]
     ) -> None:
-        self._start_phase(event_writer, "fault", self._await_steady(event_writer, intervals_s))
+        self._working_since_s = self._start_phase(event_writer, "fault", self._await_steady(event_writer, intervals_s))
 
         def settle() -> None:
             self._await_recovery(event_writer, intervals_s)
-            self._start_phase(event_writer, "fault")
+            self._start_phase(event_writer, "fault", self._steady_until_s)
 
         self._watch.event_writer, self._watch.await_recovery = event_writer, settle
+        self._watch.check_guards = self._monitor.wait
         try:
             run_actions(self._work, PlanCollector([]))
         except BuildFailed as error:
             raise TargetFailed(str(error)) from error
+        self._steady_until_s = None  # the rest of the build came after the last round

@@ -3,7 +3,7 @@
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -15,11 +15,14 @@ from certificate.names import name_service
 from certificate.tolerances import CPU_TAKEN_MIN_PERCENT
 from chaos.drills import VISITORS
 from chaos.progress import DowntimeTracker
-from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, EventWriter, StateChange
+from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, MACHINES, EventWriter, StateChange
+from chaos.record.pressure import build_commands, record_pressure
 from chaos.record.recorder import RecorderProcess
+from chaos.record.silence import ask_machines
 from chaos.record.tail import Tail
-from chaos.state import UNREACHABLE_ERRORS, TargetState, require_healthy
+from chaos.state import DOWN_PREFIX, HEALTHY_STATE, UNREACHABLE_ERRORS, TargetState, require_healthy
 from common import background
+from environments.model import Machine
 
 CHECK_INTERVAL_S, ROLES_CHECK_INTERVAL_S = 2.0, 5.0  # more frequent checks would load the target themselves
 VISITORS_CHECK_INTERVAL_S = 0.5
@@ -64,7 +67,8 @@ class SafetyMonitor:
     """Checks the guards of a drill in threads of its own. It only reports; the drill undoes its faults.
 
     `recorders` are the recording processes, by what they record. `faulty_since_s` returns when the drill injected its
-    first fault, or None while no fault is waiting to be undone.
+    first fault, or None while no fault is waiting to be undone. `list_silenced` returns the machines that should not
+    answer now.
     """
 
     target: TargetState
@@ -74,6 +78,7 @@ class SafetyMonitor:
     probes: Tail
     clock: WallClock
     faulty_since_s: Callable[[], float | None]
+    list_silenced: Callable[[], Sequence[Machine]] = tuple
     _unsafe: threading.Event = field(default_factory=threading.Event, init=False)
     _finished: threading.Event = field(default_factory=threading.Event, init=False)
     _reason: str = field(default="", init=False)
@@ -94,13 +99,13 @@ class SafetyMonitor:
             (VISITORS_CHECK_INTERVAL_S, self._check_visitors),
             (CHECK_INTERVAL_S, self._check_machines),
             (ROLES_CHECK_INTERVAL_S, self._check_parts),
-            # Each reading is about the time since the one before it.
-            (CHECK_INTERVAL_S, lambda: self._record(read_cpu_state(), time.monotonic() - CHECK_INTERVAL_S)),
+            (CHECK_INTERVAL_S, self.check_silence),
             (ROLES_CHECK_INTERVAL_S, lambda: self._record(self.target.announcer_and_leader())),
         )
         threads = [background.start(partial(self._repeat, *check)) for check in checks]
         try:
-            yield
+            with record_pressure(build_commands(self.target.session), self.event_writer.record):
+                yield
         finally:
             self._finished.set()
             for recorder in self.recorders.values():
@@ -121,6 +126,11 @@ class SafetyMonitor:
         require_healthy(self._parts)
         return self.target.check_healthy()
 
+    def check_silence(self) -> None:
+        """Record whether the faults have their effect."""
+        for change in ask_machines(self.target.session.environment, self.list_silenced()):
+            self.event_writer.record(change)
+
     def _repeat(self, interval_s: float, check: Callable[[], None]) -> None:
         try:
             while not self._finished.wait(interval_s):
@@ -132,16 +142,17 @@ class SafetyMonitor:
         self._reason = self._reason or why
         self._unsafe.set()
 
-    def _record(self, states: Mapping[str, str], at_s: float | None = None) -> None:
+    def _record(self, states: Mapping[str, str]) -> None:
         """Record the states that have changed."""
         for name, state in states.items():
             if self._states.get(name) != state:
                 self._states[name] = state
-                self.event_writer.record(StateChange(subject=name, state=state, at_s=at_s or time.monotonic()))
+                self.event_writer.record(StateChange(subject=name, state=state, at_s=time.monotonic()))
 
     def _check_parts(self) -> None:
         self._parts = self.target.states()
-        self._record(self._parts)
+        # `_check_machines` knows that sooner.
+        self._record({name: state for name, state in self._parts.items() if name != MACHINES})
 
     def _check_this_computer(self) -> None:
         self.clock.record_step(self.event_writer)
@@ -164,6 +175,7 @@ class SafetyMonitor:
                 self._stop_drill(f"the hypervisor no longer reports which machines are down: {type(error).__name__}")
             return
         self._failed_checks = 0
+        self._record({MACHINES: f"{DOWN_PREFIX}{', '.join(down)}" if down else HEALTHY_STATE})
         if len(down) > self._permitted.machines_down_max:
             self._stop_drill(f"more machines are down than chaos.machines_down_max allows (down: {', '.join(down)})")
 

@@ -7,12 +7,16 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Protocol, cast
 
 from kubernetes.client.exceptions import ApiException
 
+from certificate.tolerances import STEADY_S
 from chaos.drills import BudgetContext, Drill
+from chaos.evaluation.drill import evaluate_record
+from chaos.evaluation.effect import SILENCING_FAULTS
 from chaos.evaluation.outages import explain_unsteady
 from chaos.evaluation.recovery import list_unrecovered
 from chaos.faults.journal import HealFailed, Journal
@@ -47,6 +51,7 @@ from chaos.record.history import (
     EventWriter,
     FaultEvent,
     FaultEventStep,
+    History,
     HistoryError,
     Phase,
     ProbeResult,
@@ -55,13 +60,14 @@ from chaos.record.history import (
     WriteResult,
 )
 from chaos.record.ledger import DrillData, delete_leftovers
+from chaos.record.logs import Events, save_logs
 from chaos.record.probe import ProbePlan
 from chaos.record.recorder import RecorderProcess, start_recorder
 from chaos.record.scenario import SCENARIO
-from chaos.record.services import CONFIG_MAP, plan_probes, plan_writes
+from chaos.record.services import CONFIG_MAP, CONFIG_MAPS, describe_config_map, plan_probes, plan_writes
 from chaos.record.tail import Tail
 from chaos.record.workload import WritePlan
-from chaos.state import UNREACHABLE_ERRORS, TargetState
+from chaos.state import UNREACHABLE_ERRORS, TargetState, list_items
 from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, Budget, Timers, after_host_boot, full_recovery
 from common.command import spell
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -94,12 +100,13 @@ __all__ = [
     "select_targets",
 ]
 
-STEADY_S, STEADY_TIMEOUT_S = 6.0, 180.0  # long enough for three results of the slowest probe
+STEADY_TIMEOUT_S = 180.0
 STEADY_CHECK_INTERVAL_S = 0.5
 WRITTEN_WITHIN_S = 0.2  # a result is in its file by then, on a busy machine too
-AFTERWARDS_S = 3.0  # how long a healthy target is probed at least
+AFTERWARDS_S = STEADY_S  # so long without a failure ends a round
 AFTERWARDS_MAX_S = 1.5 * EDITOR_TIMEOUT_S  # a write that hangs may time out first; then the next one must succeed
 HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 60.0, 2.0
+RECENT_S = 45.0  # no check of a running drill looks at older results
 FIRST_RESULTS_TIMEOUT_S = 120.0
 Observer = Callable[[Sequence[Machine]], None]
 
@@ -163,6 +170,8 @@ class DrillRun:
     interrupted: bool = field(default=False, init=False)
     _monitor: SafetyMonitor = field(init=False)
     _first_fault_at_s: float = field(default=0.0, init=False)
+    _steady_until_s: float | None = field(default=None, init=False)
+    _silencing: list[PlannedFault] = field(default_factory=list, init=False)
     _unhealed: list[PlannedFault] = field(default_factory=list, init=False)
     _healing: bool = field(default=False, init=False)
     _recovery: Budget = field(default=NO_OUTAGE, init=False)
@@ -173,7 +182,7 @@ class DrillRun:
         self._journal = Journal(self.session.state.journal_file)
         self._target = TargetState(self.session)
         self._tails = [Tail(self.folder / name) for name in ("probes.jsonl", "writes.jsonl")]
-        self._results: list[Event] = []
+        self._results: list[ProbeResult | WriteResult] = []
 
     def run(self) -> None:
         """Run the drill. Whatever happens, its faults are undone and the record can be evaluated.
@@ -188,6 +197,8 @@ class DrillRun:
                 "probes": exit_stack.enter_context(start_recorder("chaos.record.probe", self.folder / "probes.jsonl")),
             }
             self._run(processes, exit_stack)  # at the same time, the recorders import their modules
+        if not self.interrupted:
+            self._save_logs()
 
     def _run(self, processes: Mapping[str, RecorderProcess], exit_stack: ExitStack) -> None:
         """The recording `processes` stop when `exit_stack` is closed."""
@@ -234,7 +245,14 @@ class DrillRun:
                 self._record_time_limits(event_writer, one_round, promised_s, one_round.targets[0].name)
         probes = Tail(self.folder / "probes.jsonl")
         self._monitor = SafetyMonitor(
-            self._target, event_writer, processes, self.healer, probes, self._clock, self._get_faulty_since_s
+            self._target,
+            event_writer,
+            processes,
+            self.healer,
+            probes,
+            self._clock,
+            self._get_faulty_since_s,
+            self._list_silenced,
         )
         try:
             self._create_write_targets(drill_data)
@@ -247,7 +265,7 @@ class DrillRun:
                 running.callback(self._heal, event_writer)  # on exit, faults are undone before the recorders stop
                 self._await_first_results({probe.service for probe in probe_plan.probes}, len(writers))
                 self._run_rounds(event_writer, rounds, intervals_s)
-                self._start_phase(event_writer, "verification")
+                self._start_phase(event_writer, "verification", self._steady_until_s)
             for item in self._read_written_data(drill_data):
                 event_writer.record(item)
             self._start_phase(event_writer, "end")
@@ -268,12 +286,11 @@ class DrillRun:
     def _run_rounds(
         self, event_writer: EventWriter, rounds: Sequence[Sequence[PlannedFault]], intervals_s: Mapping[str, float]
     ) -> None:
-        steady_until_s: float | None = self._await_steady(event_writer, intervals_s)
+        self._steady_until_s = self._await_steady(event_writer, intervals_s)
         for faults in rounds:
-            self._start_phase(event_writer, "fault", steady_until_s)
+            self._start_phase(event_writer, "fault", self._steady_until_s)
             self._inject_and_heal(event_writer, faults)
             self._await_recovery(event_writer, intervals_s)
-            steady_until_s = None
 
     # A site that haproof did not build has its own version of the next methods (`chaos.existing.runner`).
 
@@ -302,8 +319,12 @@ class DrillRun:
     def _delete_write_targets(self) -> None:
         # Unlike a deletion by name, this is no error if there is none.
         self._target.cluster.core.delete_collection_namespaced_config_map(
-            "default", field_selector=f"metadata.name={CONFIG_MAP}", _request_timeout=REQUEST_TIMEOUT_S
+            "default", label_selector=CONFIG_MAP, _request_timeout=REQUEST_TIMEOUT_S
         )
+
+    def _list_warnings(self) -> Events:
+        events = self._target.cluster.core.list_event_for_all_namespaces
+        return list_items(partial(events, field_selector="type=Warning"))
 
     def _hold(self, began_s: float, until_s: float) -> None:
         """Wait for the end of a fault."""
@@ -333,6 +354,7 @@ class DrillRun:
     def _heal(self, event_writer: EventWriter) -> None:
         """Undo all faults that are left; if that fails, say how to do it manually."""
         began_s = time.monotonic()
+        self._silencing.clear()
         for fault in self._unhealed:
             self._instruct(fault, healing=True)
         try:
@@ -363,12 +385,24 @@ class DrillRun:
     def _create_write_targets(self, drill_data: WrittenData) -> None:
         """Create what the writers and the API probes write to."""
         cast(DrillData, drill_data).create_table()
-        body = {"metadata": {"name": CONFIG_MAP}}
+        for body in map(describe_config_map, CONFIG_MAPS):
+            try:
+                self._target.cluster.core.create_namespaced_config_map(
+                    "default", body, _request_timeout=REQUEST_TIMEOUT_S
+                )
+            except ApiException as error:
+                if error.status != 409:  # exists already
+                    raise
+
+    def _save_logs(self) -> None:
+        """After a broken rule. The result does not depend on them, so no error ends the run."""
         try:
-            self._target.cluster.core.create_namespaced_config_map("default", body, _request_timeout=REQUEST_TIMEOUT_S)
-        except ApiException as error:
-            if error.status != 409:  # exists already
-                raise
+            if span := evaluate_record(History.read(self.folder)).broken_s:
+                began_s, ended_s = (at_s + self._clock.offset_s for at_s in span)
+                save_logs(self.session, self._list_warnings, (began_s, ended_s), self.folder)
+        except (HistoryError, OSError, KeyboardInterrupt) as error:
+            self.interrupted = isinstance(error, KeyboardInterrupt)
+            self.say(f"the target's logs were not saved: {str(error) or 'interrupted'}")
 
     def _delete_written_data(self, drill_data: WrittenData) -> None:
         """Delete all that the drill has written: visitors see its posts. After an early stop, machines may still boot.
@@ -438,9 +472,10 @@ class DrillRun:
         return ended_s
 
     def _read_results(self) -> Sequence[Event]:
-        """All results of probes and writers so far."""
-        for tail in self._tails:
-            self._results += tail.read()
+        """The results of probes and writers in the last RECENT_S."""
+        since_s = time.monotonic() - RECENT_S
+        new = [one for tail in self._tails for one in tail.read() if isinstance(one, ProbeResult | WriteResult)]
+        self._results = [result for result in (*self._results, *new) if result.ended_s >= since_s]
         return self._results
 
     def _inject_and_heal(self, event_writer: EventWriter, faults: Sequence[PlannedFault]) -> None:
@@ -470,6 +505,9 @@ class DrillRun:
         fault.kind.inject_all(self.session, fault.targets)
         record_fault(event_writer, fault, "injected")
         self.say(f"injected {fault.kind.name} of {fault.label} for {fault.step.hold_s:g} s")
+        if fault.kind.name in SILENCING_FAULTS:
+            self._silencing.append(fault)
+            self._monitor.check_silence()
         if self.observe:
             self.observe(fault.machines)
         return started_s
@@ -480,6 +518,7 @@ class DrillRun:
 
     def _undo(self, event_writer: EventWriter, fault: PlannedFault) -> None:
         self._healing = True
+        self._silencing = [other for other in self._silencing if other is not fault]
         self._instruct(fault, healing=True)
         record_fault(event_writer, fault, "heal")
         self._journal.heal(self.session, fault.pending_heals)
@@ -487,20 +526,24 @@ class DrillRun:
         self._unhealed.remove(fault)
         self._healing = False
 
+    def _list_silenced(self) -> list[Machine]:
+        return [machine for fault in self._silencing for machine in fault.machines]
+
     def _get_faulty_since_s(self) -> float | None:
         """When the first fault was injected; None unless a fault is waiting to be undone."""
         return self._first_fault_at_s if len(self._unhealed) > self._healing else None
 
     def _await_recovery(self, event_writer: EventWriter, services: Collection[str]) -> None:
-        """Wait until the target is healthy, then until each service has served a request; raises TargetFailed."""
+        """Wait until the target is healthy, then until no request has failed for AFTERWARDS_S; raises TargetFailed."""
         self._start_phase(event_writer, "redundancy")
         self._await_healthy()
-        since_s = self._start_phase(event_writer, "afterwards")
-        self._monitor.wait(AFTERWARDS_S)
+        self._start_phase(event_writer, "afterwards")
+        self._monitor.wait(AFTERWARDS_S + WRITTEN_WITHIN_S)
 
         def recovered() -> bool:
             self._monitor.wait()
-            return not list_unrecovered(self._read_results(), services, since_s)
+            self._steady_until_s = time.monotonic() - WRITTEN_WITHIN_S  # the next phase starts where this check ends
+            return not list_unrecovered(self._read_results(), services, self._steady_until_s - AFTERWARDS_S)
 
         with suppress(DeadlineExceeded):  # the record shows which service did not recover
             poll("every service", recovered, timeout_s=AFTERWARDS_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)

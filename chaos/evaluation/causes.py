@@ -16,6 +16,8 @@ DEPENDENCIES: Mapping[str, tuple[str, ...]] = {
     "write/post": ("vip", "pod", "sql"),
     "write/upload": ("vip", "pod", "sql", "nfs"),
     "sql": ("ndb",),
+    "reader/public": ("reader/vip",),
+    "api/write": ("api/read",),
 }
 
 
@@ -30,7 +32,8 @@ def find_causes(
     failed = [
         other
         for other in outages
-        if other.partition("/")[0] in needed and any(_overlap(outage, theirs, until_s) for theirs in outages[other])
+        if {other, other.partition("/")[0]} & {*needed}
+        and any(_overlap(outage, theirs, until_s) for theirs in outages[other])
     ]
     if not failed:
         return (service,)

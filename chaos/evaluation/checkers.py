@@ -6,8 +6,10 @@ one with the reason. To add a check, write a function and list it in CHECKERS.
 
 from collections.abc import Callable, Iterable, Sequence
 
-from chaos.evaluation.injected import InjectedFault
-from chaos.record.history import Aborted, History, ProbeResult
+from chaos.evaluation.doubt import find_covering, find_disturbances
+from chaos.evaluation.effect import explain_missing_effect
+from chaos.evaluation.injected import MAINTENANCE_DRILLS, InjectedFault
+from chaos.record.history import Aborted, History, Phase, ProbeResult, TimeLimit
 from common.verdict import Finding, Verdict
 
 Checker = Callable[[History, Sequence[InjectedFault]], Iterable[Finding]]
@@ -17,9 +19,17 @@ def drill_was_not_stopped(history: History, _: Sequence[InjectedFault]) -> Itera
     """A drill that stopped early has failed if the target was the reason; otherwise it proves nothing."""
     for aborted in history.select(Aborted):
         if aborted.failed:
-            yield Finding(Verdict.REFUTED, aborted.reason)
+            yield _judge_failure(history, aborted)
         else:
             yield Finding(Verdict.INCONCLUSIVE, f"the drill stopped early: {aborted.reason}")
+
+
+def _judge_failure(history: History, aborted: Aborted) -> Finding:
+    """The wait for a healthy target is in doubt like any other request that got no response in time."""
+    waits = [phase for phase in history.select(Phase)[-1:] if phase.name == "redundancy"]
+    if waits and (doubt := find_covering(find_disturbances(history, ()), waits[0].at_s, aborted.at_s)):
+        return Finding(Verdict.INCONCLUSIVE, f"{aborted.reason}; but {doubt.describe(history)}")
+    return Finding(Verdict.REFUTED, aborted.reason)
 
 
 def faults_were_injected_and_undone(_: History, faults: Sequence[InjectedFault]) -> Iterable[Finding]:
@@ -29,7 +39,22 @@ def faults_were_injected_and_undone(_: History, faults: Sequence[InjectedFault])
     for fault in faults:
         for done_s, problem in ((fault.inject_ended_s, "was not completed"), (fault.heal_ended_s, "was never undone")):
             if done_s is None:
-                yield Finding(Verdict.INCONCLUSIVE, f"{fault.name} of {', '.join(fault.targets)} {problem}")
+                yield Finding(Verdict.INCONCLUSIVE, f"{fault.label} {problem}")
+
+
+def faults_had_an_effect(history: History, faults: Sequence[InjectedFault]) -> Iterable[Finding]:
+    """A machine that went on running shows nothing about its loss."""
+    for fault in faults:
+        if why := explain_missing_effect(history, fault):
+            yield Finding(Verdict.INCONCLUSIVE, f"the fault ({fault.name}) did not take effect: {why}")
+
+
+def every_round_ran(history: History, faults: Sequence[InjectedFault]) -> Iterable[Finding]:
+    """A drill of each machine or host records the limits of all rounds before the first."""
+    planned = {limit.machine for limit in history.select(TimeLimit) if limit.machine}
+    missing = planned - {name for fault in faults for name in fault.targets}
+    if missing and history.header.drill not in MAINTENANCE_DRILLS:
+        yield Finding(Verdict.INCONCLUSIVE, f"no fault hit {', '.join(sorted(missing))}, although that was planned")
 
 
 def services_were_probed(history: History, _: Sequence[InjectedFault]) -> Iterable[Finding]:
@@ -50,4 +75,6 @@ CHECKERS: Sequence[Checker] = (
     faults_were_injected_and_undone,
     services_were_probed,
     drill_finished,
+    faults_had_an_effect,
+    every_round_ran,
 )

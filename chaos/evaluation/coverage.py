@@ -1,6 +1,6 @@
 """Whether a record has all probes. A missing probe may have been a failed one, so its service cannot pass."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from certificate.names import name_service
 from chaos.evaluation.injected import InjectedFault
@@ -22,31 +22,33 @@ def find_probe_gaps(
     faults: Sequence[InjectedFault],
 ) -> dict[str, str]:
     """Those of `services` that were not probed all the time from the first fault to the end, with the first gap."""
-    verification = history.phase("verification")
-    began_s = faults[0].inject_began_s if faults else history.ended_s
-    until_s = verification[0] if verification else history.ended_s
     gaps = {}
     for service in services:
         if not probes.get(service):
             gaps[service] = f"{name_service(service)}: never probed, although it has a time limit"
-        elif gap := _find_gap(service, probes[service], history.header.intervals_s[service], began_s, until_s):
+        elif gap := next(list_gaps(history, probes[service], faults), None):
             at_s = gap[0] - history.header.at_s
             gaps[service] = f"{name_service(service)}: not probed for {gap[1] - gap[0]:.1f} s from {at_s:.1f} s on"
     return gaps
 
 
-def _find_gap(
-    service: str, probes: Sequence[ProbeResult], interval_s: float, began_s: float, until_s: float
-) -> tuple[float, float] | None:
-    """The first time in which a probe was due and none was sent."""
+def list_gaps(
+    history: History, probes: Sequence[ProbeResult], faults: Sequence[InjectedFault]
+) -> Iterator[tuple[float, float]]:
+    """The times in which a probe of one service was due, and none was sent."""
+    service, verification = probes[0].service, history.phase("verification")
+    interval_s = history.header.intervals_s[service]
+    began_s = faults[0].inject_began_s if faults else history.ended_s
+    until_s = verification[0] if verification else history.ended_s
     long_s = PROBE_GAP_S + PROBE_GAP_INTERVALS * interval_s
     gap_max_s = long_s if service.startswith(OVER_SSH) else 1.5 * interval_s
     waits = service.startswith(ONE_AT_A_TIME)
     free_s = pending_until_s = began_s
     for probe in probes:
         if probe.intended_s - free_s > gap_max_s and free_s < until_s - STOPPING_S:
-            return free_s, probe.intended_s
+            yield free_s, probe.intended_s
         skipped = waits and probe.ended_s - probe.intended_s > interval_s
         free_s = max(began_s, probe.ended_s if skipped else probe.intended_s)
         pending_until_s = max(pending_until_s, probe.ended_s)
-    return (pending_until_s, until_s) if until_s - pending_until_s > long_s else None
+    if until_s - pending_until_s > long_s:
+        yield pending_until_s, until_s

@@ -12,21 +12,22 @@ from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 from certificate.verdict import select_deciding_finding
 from chaos.evaluation.causes import find_causes
 from chaos.evaluation.checkers import CHECKERS
-from chaos.evaluation.coverage import find_probe_gaps
-from chaos.evaluation.injected import InjectedFault, get_recovery_s, list_injected_faults
+from chaos.evaluation.doubt import Doubt
+from chaos.evaluation.explanation import explain_outage, explain_time
+from chaos.evaluation.injected import InjectedFault, add_preparations, get_recovery_s, list_injected_faults
 from chaos.evaluation.loss import RoundLoss, get_response_max_s, is_delay_only, start_at_fault
-from chaos.evaluation.outages import Outage, find_all_outages, group_by_service
-from chaos.evaluation.recovery import check_recovery
-from chaos.evaluation.service import Measurements, ServiceResult, evaluate_service
+from chaos.evaluation.outages import Outage
+from chaos.evaluation.readings import RecordReadings
+from chaos.evaluation.service import Measurements, ServiceResult
 from chaos.evaluation.writes import WriteSummary, summarize_writes
 from chaos.record.history import (
     CPU_TIME,
     NO_RESPONSE,
+    OF_MACHINE,
     FaultEvent,
     History,
     StateChange,
     StoredItem,
-    TimeLimit,
     WriteResult,
 )
 from common.verdict import Finding, Verdict
@@ -56,6 +57,8 @@ class DrillResult:
 
     `detected_s`: from the first fault until the target itself reported a change. `redundant_s`: from undoing the faults
     until all of the target was healthy. `unrecovered` are about services that did not work even then.
+    `unmeasured`: when requests with a time limit did not reach the target. If a rule was broken, even in doubt,
+    `broken_s` is its time, and `cause` what the record shows about that time.
     """
 
     faults: tuple[InjectedFault, ...]
@@ -67,6 +70,9 @@ class DrillResult:
     drill_findings: tuple[Finding, ...]
     finding: Finding
     unrecovered: tuple[Finding, ...] = ()
+    unmeasured: tuple[Doubt, ...] = ()
+    broken_s: tuple[float, float] | None = None
+    cause: str = ""
 
 
 def evaluate_record(history: History) -> DrillResult:
@@ -79,19 +85,11 @@ def evaluate_record(history: History) -> DrillResult:
 
 
 def _evaluate(history: History) -> DrillResult:
-    faults = list_injected_faults(history.select(FaultEvent))
-    outages, unmeasured = find_all_outages(history)
-    allowed: dict[str, list[TimeLimit]] = {}
-    for limit in history.select(TimeLimit):
-        allowed.setdefault(limit.service, []).append(limit)
-    probes = group_by_service(history.events, history.header.intervals_s)
-    unmeasured = find_probe_gaps(history, probes, allowed, faults) | unmeasured
-    measured = Measurements(history, faults, probes, outages, unmeasured, check_recovery(history, probes))
+    faults = add_preparations(history, list_injected_faults(history.select(FaultEvent)))
+    readings = RecordReadings(history, faults)
+    outages = readings.seen.outages
     drill_findings = tuple(finding for check in CHECKERS for finding in check(history, faults))
-    services = tuple(
-        _unless_incomplete(evaluate_service(service, measured, allowed.get(service, [])), drill_findings)
-        for service in sorted({*outages, *unmeasured, *allowed, *measured.unrecovered})
-    )
+    services = tuple(_unless_incomplete(readings.evaluate(service), drill_findings) for service in readings.services)
     window_s = history.header.loss_window_s
     loss_windows = list(_find_loss_windows(faults, outages.get("write/row", ()), window_s, history.ended_s))
 
@@ -120,8 +118,23 @@ def _evaluate(history: History) -> DrillResult:
         window_s,
         drill_findings,
         _add_broken_promise(finding, by_importance),
-        tuple(measured.unrecovered.values()),
+        readings.list_unrecovered(),
+        readings.list_unsent(),
+        *_explain(finding, by_importance, readings.seen),
     )
+
+
+def _explain(
+    finding: Finding, services: Sequence[ServiceResult], measured: Measurements
+) -> tuple[tuple[float, float] | None, str]:
+    """When the rule of the deciding finding was broken, and why. Without an outage, it may be any time of the drill."""
+    history = measured.history
+    if outage := next((service.decisive for service in services if service.finding == finding), None):
+        return (outage.began_s, outage.end_s(history.ended_s)), explain_outage(outage, measured)
+    if finding.verdict is not Verdict.REFUTED or not measured.faults:
+        return None, ""
+    span = measured.faults[0].inject_began_s, history.ended_s
+    return span, explain_time(history, span)
 
 
 def _add_broken_promise(finding: Finding, services: Sequence[ServiceResult]) -> Finding:
@@ -168,7 +181,11 @@ def _measure_detection_s(history: History, faults: Sequence[InjectedFault]) -> f
     last: dict[str, str] = {}
     for change in sorted(history.select(StateChange), key=lambda change: change.at_s):
         # A part that does not respond has not detected anything.
-        if change.subject in EXTERNAL_CHECKS or change.state.startswith(NO_RESPONSE):
+        if (
+            change.subject in EXTERNAL_CHECKS
+            or change.subject.startswith(OF_MACHINE)
+            or change.state.startswith(NO_RESPONSE)
+        ):
             continue
         differs = last.get(change.subject, change.state) != change.state
         last[change.subject] = change.state

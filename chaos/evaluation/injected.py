@@ -4,6 +4,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from chaos.record.history import FaultEvent, History, Phase
+from provisioning.actions.rolling import DRAIN
+
+MAINTENANCE_DRILLS = ("update", "upgrade")  # their faults are the steps of a build, on the machines that need them
+PREPARATION = "preparation"  # what such a build does before a step: it installs packages, or makes a backup
+WITHOUT_OUTAGE = (PREPARATION, DRAIN)  # every machine serves during these steps
 
 
 @dataclass(frozen=True)
@@ -19,6 +24,11 @@ class InjectedFault:
     may_lose_data: bool = False
     host: str = ""
 
+    @property
+    def label(self) -> str:
+        """Its name, and what it hit."""
+        return f"{self.name} of {', '.join(self.targets)}"
+
 
 def list_injected_faults(events: Iterable[FaultEvent]) -> tuple[InjectedFault, ...]:
     """All faults whose injection started, with what was done afterwards."""
@@ -33,6 +43,16 @@ def list_injected_faults(events: Iterable[FaultEvent]) -> tuple[InjectedFault, .
             if (fault.name, fault.targets, fault.heal_ended_s) == (event.name, event.targets, None):
                 faults[at] = _update(fault, event)
     return tuple(faults)
+
+
+def add_preparations(history: History, faults: Sequence[InjectedFault]) -> tuple[InjectedFault, ...]:
+    """`faults`, and in an update or an upgrade the time before each machine's first step, as a step of its own."""
+    steps = list(faults)
+    for phase in history.select(Phase) if history.header.drill in MAINTENANCE_DRILLS else ():
+        step = next((fault for fault in faults if fault.inject_began_s >= phase.at_s), None)
+        if phase.name == "fault" and step and (until_s := step.inject_began_s) > phase.at_s:
+            steps.append(InjectedFault(PREPARATION, step.targets, phase.at_s, until_s, until_s, until_s))
+    return tuple(sorted(steps, key=lambda step: step.inject_began_s))
 
 
 def _update(fault: InjectedFault, event: FaultEvent) -> InjectedFault:

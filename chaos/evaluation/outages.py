@@ -5,7 +5,9 @@ whatever its cause: refused connections, lost packets or late responses. Late pr
 ends.
 """
 
+import re
 import statistics
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -120,6 +122,7 @@ def _find_full_outages(
     service: str, probes: Sequence[ProbeResult], baseline: Baseline, until_s: float
 ) -> Iterable[Outage]:
     completions = sorted(probe.ended_s for probe in probes if probe.ok)
+    sent_s = [probe.intended_s for probe in probes]
     # The last value stands for a completion after the record, so that an outage that never ends is a gap as well.
     for before_s, after_s in pairwise([*completions, until_s + baseline.gap_max_s]):
         if after_s - before_s <= baseline.gap_max_s or (after_s > until_s and until_s - before_s <= baseline.gap_max_s):
@@ -130,8 +133,10 @@ def _find_full_outages(
         last_s = max(began_s, after_s - baseline.interval_s / 2 - baseline.latency_median_s)
         ended_s = None if after_s > completions[-1] else last_s
         gap = Outage(service, began_s, ended_s, baseline.interval_s, total=True, requests=0, failed=0, errors=())
-        succeeded = [p for p in probes if p.ok and before_s <= p.intended_s < after_s - baseline.latency_median_s]
-        failed = [p for p in probes if not p.ok and _is_in_gap(gap, p, baseline)]
+        slack_s = baseline.interval_s + baseline.latency_max_s
+        near = probes[bisect_left(sent_s, before_s - slack_s) : bisect_right(sent_s, after_s + 2 * slack_s)]
+        succeeded = [p for p in near if p.ok and before_s <= p.intended_s < after_s - baseline.latency_median_s]
+        failed = [p for p in near if not p.ok and _is_in_gap(gap, p, baseline)]
         yield replace(
             gap,
             requests=len(succeeded) + len(failed),
@@ -190,8 +195,16 @@ def _build_partial_outage(
     )
 
 
+def name_error(probe: ProbeResult) -> str:
+    """The kind of a failure: its HTTP status, what was wrong with the page, or the type of the error."""
+    kind, _, message = probe.error.partition(": ")
+    if status := re.search(r"\bHTTP \d{3}\b", message):
+        return status[0]
+    return message.partition(" at /")[0] if probe.status else kind
+
+
 def _count_errors(probes: Iterable[ProbeResult]) -> tuple[tuple[str, int], ...]:
-    return tuple(Counter(probe.error.partition(":")[0] for probe in probes if not probe.ok).most_common())
+    return tuple(Counter(name_error(probe) for probe in probes if not probe.ok).most_common())
 
 
 def group_by_service(events: Iterable[Event], services: Container[str]) -> dict[str, list[ProbeResult]]:
@@ -215,13 +228,15 @@ def explain_unsteady(events: Iterable[Event], steady: tuple[float, float], inter
     return ""
 
 
-def find_all_outages(history: History) -> tuple[dict[str, list[Outage]], dict[str, str]]:
-    """The outages of each service, and why those of other services cannot be measured."""
+def find_all_outages(
+    history: History, reading: Mapping[str, Sequence[ProbeResult]] | None = None
+) -> tuple[dict[str, list[Outage]], dict[str, str]]:
+    """The outages of each service, and why those of others cannot be measured; `reading` replaces the probes."""
     steady, header = history.phase("steady"), history.header
     stop_reason = "".join(f"; the drill stopped early: {one.reason}" for one in history.select(Aborted))
     outages: dict[str, list[Outage]] = {}
     unmeasured: dict[str, str] = {}
-    for service, probes in group_by_service(history.events, header.intervals_s).items():
+    for service, probes in (reading or group_by_service(history.events, header.intervals_s)).items():
         try:
             if steady is None:
                 raise NothingMeasured(f"{name_service(service)}: no steady phase, so no baseline")

@@ -17,12 +17,13 @@ from chaos.evaluation.drill import DrillResult, ServiceResult, evaluate_record, 
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.timeline import MACHINES_MAX, render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds
-from chaos.record.history import History
+from chaos.record.history import LOGS, History
 from chaos.record.scenario import read_scenario
 from common.formats import FORMAT
 from common.verdict import Verdict
 
 VERDICT, PICTURE, PAGE = "verdict.json", "timeline.svg", "report.html"
+UNMEASURED_MAX = 3  # lines in the terminal; the page has all
 COLUMNS = 78  # pytest indents these lines by two
 
 
@@ -54,6 +55,8 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
         "began": header.began.isoformat(),
         "verdict": result.finding.verdict,
         "reason": result.finding.reason,
+        "cause": result.cause,
+        "unmeasured": [doubt.describe(history) for doubt in result.unmeasured],
         "visitors": {"sentence": visitors.sentence, **asdict(visitors)},
         "rounds": [
             {
@@ -87,7 +90,7 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
                 "restored_s": service.restored_s,
                 "allowed_s": service.allowed_s,
                 "silence_allowed_s": service.down_allowed_s,
-                "formula": service.allowed.formula if service.allowed else None,
+                "formula": service.applied.formula if service.applied else None,
                 "outages": [
                     {
                         "began_s": outage.began_s - header.at_s,
@@ -149,12 +152,17 @@ def print_result(history: History, result: DrillResult, console: Console, *, ver
     details = _describe_outages(history, result) if verbose else ()
     for line in [*_describe_lost_writes(result), *_describe_forgiven(result), *details]:
         console.print(line, highlight=False)
+    for doubt in result.unmeasured[:UNMEASURED_MAX]:
+        console.print(f"Not measured: {doubt.describe(history)}", highlight=False, markup=False)
     verdict = page.RESULTS.get(result.finding.verdict, str(result.finding.verdict))
     reason = f": {result.finding.reason}" if result.finding.reason else ""
     console.print(f"Result: {verdict}{reason}", style="bold", highlight=False, markup=False)
+    if result.cause:
+        console.print(f"Cause: {result.cause}", highlight=False, markup=False, emoji=False)
     # Not wrapped, so that they can be copied.
-    if history.folder and (history.folder / PAGE).exists():
-        console.print(f"Report: {history.folder / PAGE}", highlight=False, soft_wrap=True)
+    for label, name in (("Logs", LOGS), ("Report", PAGE)):
+        if history.folder and (history.folder / name).exists():
+            console.print(f"{label}: {history.folder / name}", highlight=False, soft_wrap=True)
     console.print(f"Repeat: {header.command}", highlight=False, soft_wrap=True)
 
 
@@ -238,7 +246,7 @@ def _describe_outages(history: History, result: DrillResult) -> Iterator[str]:
     for service in _sort_services(result):
         if service.allowed or service.outages:
             limit = f"{service.allowed_s:g} s allowed: " if service.allowed_s else ""
-            allowed = f"{limit}{service.allowed.formula}" if service.allowed else "no time limit"
+            allowed = f"{limit}{service.applied.formula}" if service.applied else "no time limit"
             yield f"{name_service(service.name)} ({service.name}): {allowed}"
         delays = [outage for outage in service.outages if is_delay_only(outage, history.ended_s)]
         for outage, causes in zip(service.outages, service.causes, strict=True):

@@ -5,15 +5,17 @@ To add a rule, write a function and list it in RULES. More failures must never m
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S, SHARE_DEVIATIONS
+from certificate.tolerances import PAGE_RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
+from chaos.drills import READERS
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.loss import RoundLoss, get_heal_s, measure_round
 from chaos.evaluation.outages import Outage
 from chaos.record.history import ProbeResult, TimeLimit
+from provisioning.actions.rolling import RESTART
 
 WINDOW_MIN = 16  # requests; in fewer, all may fail by chance
 # Responses in the first third of a fault show no takeover: they may come before the fault has its effect.
@@ -122,6 +124,29 @@ def later_requests_are_served(service: ServiceRound) -> Iterable[str]:
         yield f"a request sent {after_s:.1f} s after the fault was not served, {within_s:.1f} s allowed"
 
 
+def restart_is_taken_over(service: ServiceRound) -> Iterable[str]:
+    """The step of a restart ends when the boot begins. For the takeover, it lasts as long as its outage."""
+    *earlier, fault = service.faults
+    if fault.name != RESTART or service.limit.during_fault_s:
+        return
+    began_until_s = min(service.last_fault_s + service.limit.takeover_s, service.next_s)
+    ends_s = [outage.end_s(service.until_s) for outage in service.outages if outage.began_s < began_until_s]
+    if (ended_s := max(ends_s, default=0.0)) > service.heal_s:
+        longer = replace(service, faults=[*earlier, replace(fault, heal_began_s=ended_s)])
+        yield from another_machine_takes_over(longer)
+        yield from later_requests_are_served(longer)
+
+
+def readers_do_not_wait(service: ServiceRound) -> Iterable[str]:
+    """If all stored pages are late, there is no gap between responses, and so no outage."""
+    if service.limit.service not in READERS or service.limit.seconds:
+        return
+    sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
+    waits_s = [min(probe.ended_s, service.next_s) - probe.started_s for probe in sent if probe.ok]
+    if slow_s := [wait_s for wait_s in waits_s if wait_s > STORED_PAGE_MAX_S]:
+        yield f"{len(slow_s)} of {len(sent)} took up to {max(slow_s):.1f} s, {STORED_PAGE_MAX_S:g} s allowed"
+
+
 def only_requests_in_flight_fail(service: ServiceRound) -> Iterable[str]:
     """A page cache sends no request to a node that is down, so only those may fail that it had sent before."""
     if not service.limit.only_in_flight or (down_s := service.faults[-1].inject_ended_s) is None:
@@ -162,6 +187,8 @@ RULES: Sequence[Callable[[ServiceRound], Iterable[str]]] = (
     outages_end_in_time,
     another_machine_takes_over,
     later_requests_are_served,
+    restart_is_taken_over,
+    readers_do_not_wait,
     only_requests_in_flight_fail,
     only_lost_replicas_fail,
 )

@@ -1,18 +1,20 @@
 """Evaluates one service of a drill: its outages in each round against its limits, and whether it recovered."""
 
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from certificate.names import name_service
-from certificate.tolerances import HEAL_MAX_S, RESPONSE_MAX_S
+from certificate.tolerances import RESPONSE_MAX_S
 from chaos.drills import READERS
 from chaos.evaluation.causes import find_causes
-from chaos.evaluation.injected import InjectedFault, group_rounds
+from chaos.evaluation.injected import WITHOUT_OUTAGE, InjectedFault, group_rounds
 from chaos.evaluation.loss import RoundLoss, find_forgiven, is_delay_only, measure_round, start_at_fault
-from chaos.evaluation.outages import LATE_SHARE, Outage
+from chaos.evaluation.outages import Outage
 from chaos.evaluation.rules import ServiceRound, list_broken_rules
-from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, History, ProbeResult, StateChange, TimeLimit
+from chaos.record.history import History, ProbeResult, TimeLimit
 from chaos.record.scenario import read_scenario
+from chaos.timers import NO_OUTAGE
 from common.verdict import Finding, Verdict
 
 
@@ -22,7 +24,8 @@ class ServiceResult:
 
     `down_s` and `partial_s` are those of the round that lost most, and `allowed` is the longest limit. `rounds` has the
     loss and the limit of each. `restored_s`: the longest time from a fault, or from undoing it, until recovery.
-    `forgiven` is the one of `outages` that is shown, but too short to count.
+    `forgiven` is the one of `outages` that is shown, but too short to count. `decisive` is the one with which the
+    service broke a rule.
     """
 
     name: str
@@ -35,19 +38,27 @@ class ServiceResult:
     partial_s: float = 0.0
     rounds: tuple[tuple[RoundLoss, TimeLimit | None], ...] = ()
     forgiven: Outage | None = None
+    decisive: Outage | None = None
+
+    @property
+    def applied(self) -> TimeLimit | None:
+        """The limit of the round that `partial_s` is from, or else `down_s`."""
+        loss, limit = max(self.rounds, key=lambda one: (one[0].partial_s, one[0].down_s), default=(None, None))
+        return limit if loss and (loss.partial_s or loss.down_s) else self.allowed
 
     @property
     def allowed_s(self) -> float | None:
         """How long requests may fail, in seconds; None without a time limit."""
-        return _cap_s(self.allowed.seconds, self.allowed) if self.allowed else None
+        return _cap_s(limit.seconds, limit) if (limit := self.applied) else None
 
     @property
     def down_allowed_s(self) -> float | None:
-        """How long all requests may fail, in seconds; None without a time limit."""
-        if self.allowed is None:
+        """How long all requests may fail in the round that `down_s` is from; None without a time limit."""
+        loss, limit = max(self.rounds, key=lambda one: one[0].down_s, default=(None, None))
+        if (limit := limit if loss and loss.down_s else self.applied) is None:
             return None
-        twice = any(all(loss.down_by_phase_s or [0]) for loss, _ in self.rounds)
-        return _cap_s(self.allowed.down_max_s + (self.allowed.second_outage_s if twice else 0.0), self.allowed)
+        twice = loss and all(loss.down_by_phase_s or [0])
+        return _cap_s(limit.down_max_s + (limit.second_outage_s if twice else 0.0), limit)
 
 
 def _cap_s(allowed_s: float, limit: TimeLimit) -> float:
@@ -88,17 +99,19 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
         for group, next_s in group_rounds(faults)
     )
     losses = [loss for loss, _ in rounds]
+    finding = _judge(service, measured, relevant, limits)
     return ServiceResult(
         service,
         own,
         causes=tuple(find_causes(service, outage, measured.outages, until_s) for outage in own),
         allowed=max(limits, key=lambda limit: limit.seconds, default=None),
         restored_s=max((max(loss.after_fault_s, loss.after_heal_s) for loss in losses), default=0.0),
-        finding=_judge(service, measured, relevant, limits),
+        finding=finding,
         down_s=max((loss.down_s for loss in losses), default=0.0),
         partial_s=max((loss.partial_s for loss in losses), default=0.0),
         rounds=rounds,
         forgiven=forgiven,
+        decisive=_find_decisive(service, measured, relevant, limits) if finding.verdict is Verdict.REFUTED else None,
     )
 
 
@@ -116,24 +129,28 @@ def _select_waits_for_takeover(
 
 
 def _judge(service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]) -> Finding:
-    """A broken rule refutes, unless something other than the target may be its reason."""
+    """The finding in one reading of the record (`chaos.evaluation.doubt`)."""
     if service in measured.unmeasured:
         return Finding(Verdict.INCONCLUSIVE, measured.unmeasured[service])
-    if not (broken := _find_broken_rule(service, measured, outages, limits)):
-        if service in measured.unrecovered:
-            return measured.unrecovered[service]
-        if limits and measured.faults and any(outage.total and outage.ended_s is None for outage in outages):
-            return Finding(Verdict.INCONCLUSIVE, f"{name_service(service)}: still unavailable when the drill ended")
-        return Finding(Verdict.PROVEN)
-    if any(outage.probes_late for outage in outages):
-        doubt = "the probes themselves were late"
-    elif late_heal := _explain_late_heal(outages, measured.faults):
-        doubt = late_heal
-    elif not _find_broken_rule(service, measured, _drop_outages_without_cpu_time(outages, measured.history), limits):
-        doubt = "meanwhile other virtual machines took CPU time from this computer; repeat the drill"
-    else:
+    if broken := _find_broken_rule(service, measured, outages, limits):
         return Finding(Verdict.REFUTED, broken)
-    return Finding(Verdict.INCONCLUSIVE, f"{broken}; but {doubt}")
+    if service in measured.unrecovered:
+        return measured.unrecovered[service]
+    if limits and measured.faults and any(outage.total and outage.ended_s is None for outage in outages):
+        return Finding(Verdict.INCONCLUSIVE, f"{name_service(service)}: still unavailable when the drill ended")
+    return Finding(Verdict.PROVEN)
+
+
+def _find_decisive(
+    service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]
+) -> Outage | None:
+    """The first outage that breaks a rule together with those before it; the last one, if the recovery failed."""
+
+    def is_broken(count: int) -> bool:
+        return bool(_find_broken_rule(service, measured, outages[:count], limits))
+
+    count = bisect_left(range(len(outages)), True, key=is_broken)
+    return outages[count - 1] if count else None
 
 
 def _find_broken_rule(
@@ -147,43 +164,14 @@ def _find_broken_rule(
             has_scenario = limit.promised_s is not None and bool(read_scenario(history))
             one_round = ServiceRound(limit, faults, next_s, outages, probes, interval_s, history.ended_s, has_scenario)
             for message in list_broken_rules(one_round):
-                return f"{name_service(service)}: {message}"
+                which = f" ({faults[0].host or faults[0].label})" if limit.machine else ""
+                return f"{name_service(service)}: {message}{which}"
     return ""
 
 
 def _find_limit(faults: Sequence[InjectedFault], limits: Sequence[TimeLimit]) -> TimeLimit | None:
     """The limit that applies while the machines of a round are down; limits without a machine apply in every round."""
     machines = {"", *(name for fault in faults for name in fault.targets)}
+    if limits and all(fault.name in WITHOUT_OUTAGE for fault in faults):
+        return TimeLimit(service=limits[0].service, machine=faults[0].targets[0], seconds=0, formula=str(NO_OUTAGE))
     return next((limit for limit in limits if limit.machine in machines), None)
-
-
-def _explain_late_heal(outages: Sequence[Outage], faults: Sequence[InjectedFault]) -> str:
-    """Why an outage may be due to a fault that was undone late or never; empty if it is the target's."""
-    for fault in faults:
-        names = f"{fault.name} of {', '.join(fault.targets)}"
-        if fault.heal_ended_s is None and any(outage.ended_s is None for outage in outages):
-            return f"{names} was never undone"
-        if (
-            fault.heal_began_s is not None
-            and fault.heal_ended_s is not None
-            and fault.heal_ended_s - fault.heal_began_s > HEAL_MAX_S
-        ):
-            return f"it took {fault.heal_ended_s - fault.heal_began_s:.0f} s to undo {names}"
-    return ""
-
-
-def _drop_outages_without_cpu_time(outages: Sequence[Outage], history: History) -> list[Outage]:
-    """The outages during most of which this computer had its CPU time, so that it cannot be their reason."""
-    changes = [change for change in history.select(StateChange) if change.subject == CPU_TIME]
-    taken_s = [
-        (change.at_s, until_s)
-        for change, until_s in zip(changes, [*(later.at_s for later in changes[1:]), history.ended_s], strict=False)
-        if change.state == CPU_TIME_TAKEN
-    ]
-
-    def had_cpu_time(outage: Outage) -> bool:
-        ended_s = outage.end_s(history.ended_s)
-        lost_s = sum(max(0.0, min(ended_s, end_s) - max(outage.began_s, start_s)) for start_s, end_s in taken_s)
-        return lost_s <= LATE_SHARE * (ended_s - outage.began_s)
-
-    return [outage for outage in outages if had_cpu_time(outage)]

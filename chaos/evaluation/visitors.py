@@ -22,11 +22,12 @@ def measure_impact(history: History, result: DrillResult, *, until_s: float = ma
     services = {
         one.name: one for one in result.services if one.outages or one.finding.verdict is not Verdict.INCONCLUSIVE
     }
+    waits_s = _find_longest_waits(history, result.faults, until_s)
     losses = {
-        way: _measure_loss([services[name] for name in names if name in services], result.faults)
+        way: _measure_loss([services[name] for name in names if name in services], result.faults, waits_s)
         for way, names in ADDRESS_AND_PAGES.items()
     }
-    readers = _measure_readers(history, services, result.faults, until_s)
+    readers = _measure_readers(history, services, result.faults, waits_s)
     groups = [
         tuple(dict.fromkeys(name for fault in faults for name in fault.targets))
         for faults, _ in group_rounds(result.faults)
@@ -52,20 +53,28 @@ def measure_impact(history: History, result: DrillResult, *, until_s: float = ma
     )
 
 
+def _find_longest_waits(history: History, faults: Sequence[InjectedFault], until_s: float) -> Mapping[str, float]:
+    """The slowest success of each service. While some requests are served at once, that is no gap between responses."""
+    began_s = min((fault.inject_began_s for fault in faults), default=math.inf)
+    waits_s: dict[str, float] = {}
+    for probe in history.select(ProbeResult):
+        if probe.ok and began_s <= probe.started_s < until_s:
+            waits_s[probe.service] = max(waits_s.get(probe.service, 0.0), probe.ended_s - probe.started_s)
+    return waits_s
+
+
 def _measure_readers(
-    history: History, services: Mapping[str, ServiceResult], faults: Sequence[InjectedFault], until_s: float
+    history: History,
+    services: Mapping[str, ServiceResult],
+    faults: Sequence[InjectedFault],
+    waits_s: Mapping[str, float],
 ) -> ReaderImpact | None:
     """What readers of stored pages noticed; None for a target without a page cache."""
     if not any(name in history.header.intervals_s for name in READERS_AT.values()):
         return None
-    began_s = min((fault.inject_began_s for fault in faults), default=math.inf)
-    served = [probe for probe in history.select(ProbeResult) if probe.ok and began_s <= probe.started_s < until_s]
-    losses = {}
-    for way, name in READERS_AT.items():
-        if name in services and (loss := _measure_loss([services[name]], faults)):
-            # While one cache serves its readers at once, those of another may wait: that is no gap between responses.
-            wait_s = max((probe.ended_s - probe.started_s for probe in served if probe.service == name), default=0.0)
-            losses[way] = replace(loss, slow_s=max(loss.slow_s, wait_s)) if wait_s >= RESPONSE_MAX_S else loss
+    losses = {
+        way: _measure_loss([services[name]], faults, waits_s) for way, name in READERS_AT.items() if name in services
+    }
     is_emulated = any((one.subject, one.state) == (CLOUDFLARE, EMULATED) for one in history.select(StateChange))
     return ReaderImpact(losses.get("public"), losses.get("inside"), is_emulated)
 
@@ -79,7 +88,14 @@ def measure_rounds(history: History, result: DrillResult) -> tuple[Impact, ...]:
             loss, limit = service.rounds[number]
             outages = tuple(outage for outage in service.outages if faults[0].inject_began_s <= outage.began_s < next_s)
             services.append(
-                replace(service, outages=outages, down_s=loss.down_s, partial_s=loss.partial_s, allowed=limit)
+                replace(
+                    service,
+                    outages=outages,
+                    down_s=loss.down_s,
+                    partial_s=loss.partial_s,
+                    allowed=limit,
+                    rounds=((loss, limit),),
+                )
             )
         of_round = replace(result, faults=faults, services=tuple(services))
         impacts.append(measure_impact(history, of_round, until_s=next_s))
@@ -93,7 +109,9 @@ def _announcer(history: History, at_s: float) -> str:
     return states[-1] if states else ""
 
 
-def _measure_loss(services: Sequence[ServiceResult], faults: Sequence[InjectedFault]) -> VisitorLoss | None:
+def _measure_loss(
+    services: Sequence[ServiceResult], faults: Sequence[InjectedFault], waits_s: Mapping[str, float]
+) -> VisitorLoss | None:
     """The loss on one way to the site; `services` are its address and its pages, or one of them."""
     if not services:
         return None
@@ -110,6 +128,7 @@ def _measure_loss(services: Sequence[ServiceResult], faults: Sequence[InjectedFa
     began_s = min((fault.inject_began_s for fault in faults), default=math.inf)
     heals_s = [fault.heal_began_s for fault in faults if fault.heal_began_s is not None]
     delays_s = [o.length_s(math.inf) for o in services[-1].outages if not o.failed and o.began_s >= began_s]
+    delays_s.append(waits_s.get(services[-1].name, 0.0))
     return VisitorLoss(
         down_s=service.down_s,
         down_allowed_s=service.down_allowed_s,

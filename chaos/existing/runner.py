@@ -18,6 +18,7 @@ from chaos.limits import read_promised_limits
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record import services
 from chaos.record.history import StoredItem
+from chaos.record.logs import Events
 from chaos.record.probe import AnyProbe, ClusterProbe, ProbePlan, UrlProbe
 from chaos.record.workload import AnyWriter, PostWriter, UploadWriter, WritePlan, write_item
 from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillRun, WrittenData
@@ -43,6 +44,7 @@ def plan_site_probes(session: SiteSession) -> ProbePlan:
         ca=Path(site.ca).read_text() if site.ca else "",
         path=front_page if site.probe else f"{url.path}{services.PATH}",
         timeout_s=4,
+        past_cache=True,
     )
     probes: list[AnyProbe] = [small] if site.probe or _opens(small) else []  # hardened sites refuse the small file
     if not site.probe:
@@ -146,6 +148,9 @@ class SiteDrillRun(DrillRun):
 
     def _delete_write_targets(self) -> None:
         """There are none."""
+
+    def _list_warnings(self) -> Events:
+        return self.session.reader.list_all("events?fieldSelector=type%3DWarning")
 
     def _read_written_data(self, drill_data: WrittenData) -> Sequence[StoredItem]:
         def read() -> Sequence[StoredItem]:

@@ -11,17 +11,21 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 from threading import Lock
-from typing import Annotated, Literal, TextIO, TypeVar
+from typing import Annotated, Any, Literal, TextIO, TypeVar
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from common.formats import Versioned
 
 NO_RESPONSE = "no answer: "  # prefix of a state that could not be read; the reason follows
-CPU_TIME = "CPU time"  # subject of the state of this computer, if it is a virtual machine
+CPU_TIME = "CPU time"  # subject of the state of this computer in records without Pressure
 CPU_TIME_TAKEN = "taken by other virtual machines"
 CLOUDFLARE, EMULATED = "Cloudflare", "emulated"  # subject and state; recorded for targets with a page cache
+MACHINES = "machines"  # subject of the list of machines that do not run
+OF_MACHINE, ANSWERS, SILENT = "machine/", "answers", "silent"  # prefix of a subject, and its states during a fault
+FROM_A_CDN = "a cache in front of the site answered"  # part of a probe's error
 FILE = "history.jsonl"  # written by the drill; the recording processes write files next to it
+LOGS = "logs.txt"  # what the target logged while a rule was broken
 Kind = TypeVar("Kind")
 # The id of a probed service, such as `vip`; `certificate.names` has its readable name. Older records call it `layer`.
 ServiceId = Annotated[str, Field(validation_alias=AliasChoices("service", "layer"))]
@@ -56,7 +60,11 @@ class DrillHeader(Event, Versioned):
 
 
 class ProbeResult(Event):
-    """The result of one probe. Latency counts from `intended_s`, so that a late probe hides nothing."""
+    """The result of one probe. Latency counts from `intended_s`, so that a late probe hides nothing.
+
+    Of an HTTP response, it has the `status`, and what its headers say: the `cache` and the `replica` that answered, and
+    the age of the page.
+    """
 
     kind: Literal["probe"] = "probe"
     service: ServiceId
@@ -64,6 +72,10 @@ class ProbeResult(Event):
     started_s: float
     ended_s: float
     error: str = ""
+    status: int = 0
+    cache: str = ""
+    replica: str = ""
+    age_s: int = 0
 
     @property
     def ok(self) -> bool:
@@ -131,6 +143,26 @@ class StateChange(Event):
     at_s: float
 
 
+class Pressure(Event):
+    """The load of a machine, or without a name of this computer, since `began_s`; None if its kernel has no figure.
+
+    `is_local`: it runs on this computer's kernel. Waits are shares of the time, from /proc/pressure: some task waited
+    for a processor; all tasks waited for a disk, or for memory.
+    """
+
+    kind: Literal["pressure"] = "pressure"
+    machine: str = ""
+    is_local: bool = True
+    began_s: float
+    at_s: float
+    cores_used: float | None = None
+    busy_percent: int | None = None
+    steal_percent: int | None = None
+    cpu_wait_percent: int | None = None
+    io_wait_percent: int | None = None
+    memory_wait_percent: int | None = None
+
+
 class Phase(Event):
     """A phase of the drill starts."""
 
@@ -192,7 +224,16 @@ class Aborted(Event):
 
 
 Line = Annotated[
-    DrillHeader | ProbeResult | WriteResult | StoredItem | FaultEvent | StateChange | Phase | TimeLimit | Aborted,
+    DrillHeader
+    | ProbeResult
+    | WriteResult
+    | StoredItem
+    | FaultEvent
+    | StateChange
+    | Pressure
+    | Phase
+    | TimeLimit
+    | Aborted,
     Field(discriminator="kind"),
 ]
 LINE: TypeAdapter[Line] = TypeAdapter(Line)
@@ -237,6 +278,7 @@ class History:
 
     def __init__(self, events: Iterable[Event], folder: Path | None = None) -> None:
         self.events, self.folder = tuple(events), folder
+        self._by_kind: dict[type, tuple[Any, ...]] = {}
         headers = self.select(DrillHeader)
         if len(headers) != 1:
             raise HistoryError(f"expected one header, found {len(headers)}")
@@ -264,7 +306,9 @@ class History:
 
     def select(self, kind: type[Kind]) -> tuple[Kind, ...]:
         """The events of one kind."""
-        return tuple(event for event in self.events if isinstance(event, kind))
+        if kind not in self._by_kind:
+            self._by_kind[kind] = tuple(event for event in self.events if kind in type(event).__mro__)
+        return self._by_kind[kind]
 
     def phase(self, name: str) -> tuple[float, float] | None:
         """Start and end of a phase; of several with this name the last one, None if there is none."""
@@ -276,8 +320,9 @@ class History:
     @cached_property
     def ended_s(self) -> float:
         """The time of the last event; cached, as a record has tens of thousands of them."""
-        names = ("at_s", "ended_s")
-        times_s: list[float] = [getattr(event, name) for event in self.events for name in names if hasattr(event, name)]
+        times_s: list[float] = [
+            values[name] for values in map(vars, self.events) for name in ("at_s", "ended_s") if name in values
+        ]
         return max(times_s)
 
 

@@ -6,8 +6,8 @@ comes through standard input, as it contains passwords. The end of that input, o
 
 import errno
 import http.client
-import io
 import os
+import secrets
 import select
 import socket
 import ssl
@@ -23,19 +23,20 @@ from contextlib import closing
 from functools import cached_property, partial
 from itertools import count, cycle, islice
 from pathlib import Path
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Literal, NamedTuple
 
 import pymysql
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
-from chaos.record.history import EventWriter, ProbeResult
+from chaos.record.history import FROM_A_CDN, EventWriter, ProbeResult
 from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
+from common.cdn import explain_stored
 from common.cpu_priority import prioritize_thread
 from common.page import explain_incomplete_page
-from common.page_cache import BYPASS_HEADERS, read_cache_label
+from common.page_cache import BYPASS_HEADERS, REPLICA_HEADER, read_cache_label
 
-CHUNK = 4096  # bytes to read at once
+CHUNK = 65536  # bytes to read at once
 IDLE_MAX_S = 1.0  # a server may close a connection that is idle for longer
 SOURCE_PORTS = range(10_000, 32_768)  # below the range that the kernel uses
 PORTS_TRIED = 100  # before a probe gives up
@@ -43,6 +44,29 @@ PORTS_TRIED = 100  # before a probe gives up
 # and the front page; with a page cache 41.
 PORTS_PER_S = 50
 BYPASS_LINES = "".join(f"{name}: {value}\r\n" for name, value in BYPASS_HEADERS.items())
+
+
+class Response(NamedTuple):
+    """An HTTP response; the names of its headers are in lower case."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    @classmethod
+    def of(cls, reply: http.client.HTTPResponse, body: bytes) -> "Response":
+        """From a response of http.client."""
+        return cls(reply.status, {name.lower(): value for name, value in reply.getheaders()}, body)
+
+
+class Observation(NamedTuple):
+    """What a probe saw in a response: why it is wrong, if it is, and the fields of ProbeResult."""
+
+    problem: str = ""
+    status: int = 0
+    cache: str = ""
+    replica: str = ""
+    age_s: int = 0
 
 
 class ServiceProbe(BaseModel):
@@ -61,6 +85,11 @@ class ServiceProbe(BaseModel):
     @abstractmethod
     def check(self) -> None:
         """Return when the service has responded correctly; raises OSError and others with the reason if not."""
+
+    def observe(self) -> Observation:
+        """Like `check`, but a probe that knows more about a wrong response returns that."""
+        self.check()
+        return Observation()
 
     def close(self) -> None:
         """Close what was kept open between probes."""
@@ -105,23 +134,40 @@ class VisitorProbe(NetworkProbe):
     _turns: Iterator[int] = PrivateAttr(default_factory=count)  # its next() is atomic
 
     @abstractmethod
+    def request(self, path: str) -> Response:
+        """Raises OSError and others without a response."""
+
     def fetch(self, path: str = "") -> tuple[int, bytes]:
-        """The status and the body of `path`, or of the probe's own; raises OSError and others without a response."""
+        """The status and the body of `path`, or of the probe's own; raises OSError, also for the wrong source."""
+        response = self.request(path or self.path)
+        if why := self._explain_wrong_source(response.headers):
+            raise OSError(why)
+        return response.status, response.body
 
     def check(self) -> None:
         """Reads the whole response."""
+        if problem := self.observe().problem:
+            raise OSError(problem)
+
+    def observe(self) -> Observation:
+        """Request the page whose turn it is."""
         pages = [(self.path, self.passages), *self.other_pages.items()]
         path, passages = pages[next(self._turns) % len(pages)]
-        status, body = self.fetch(path)
-        if (self.whole_page or status != http.client.OK) and (why := explain_incomplete_page(status, body, passages)):
-            raise OSError(why if path == self.path else f"{why} at {path}")
+        status, headers, body = self.request(path)
+        why = explain_incomplete_page(status, body, passages) if self.whole_page or status != http.client.OK else ""
+        problem = self._explain_wrong_source(headers) or (f"{why} at {path}" if why and path != self.path else why)
+        cache, age_s = (label.machine, label.age_s) if (label := read_cache_label(headers)) else ("", 0)
+        return Observation(problem, status, cache, headers.get(REPLICA_HEADER.lower(), ""), age_s)
 
-    def _check_source(self, headers: http.client.HTTPMessage) -> None:
-        label = read_cache_label(dict(headers.items()))
+    def _explain_wrong_source(self, headers: Mapping[str, str]) -> str:
+        if not (self.past_cache or self.only_stored):
+            return ""
+        label = read_cache_label(headers)
         if self.past_cache and label and label.is_stored:
-            raise OSError(f"a stored page of the cache on {label.machine}")
+            return f"a stored page of the cache on {label.machine}"
         if self.only_stored and not (label and label.is_stored):
-            raise OSError(f"a response that no cache has stored ({label.result if label else 'it has no label'})")
+            return f"a response that no cache has stored ({label.result if label else 'it has no label'})"
+        return f"{FROM_A_CDN} ({header})" if self.past_cache and (header := explain_stored(headers)) else ""
 
 
 class PageProbe(VisitorProbe):
@@ -160,13 +206,13 @@ class PageProbe(VisitorProbe):
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
                     raise
-        raise OSError(f"{PORTS_TRIED} ports in a row are in use on this machine")
+        raise OSError(errno.EADDRINUSE, f"{PORTS_TRIED} ports in a row are in use on this machine")
 
-    def fetch(self, path: str = "") -> tuple[int, bytes]:
+    def request(self, path: str) -> Response:
         """With HTTP/1.0, the body comes as it is, and ends with the connection."""
         # http.client takes three times the processor time, which the target may need.
         headers = f"Host: {self.authority or self.host}\r\nUser-Agent: haproof\r\n{BYPASS_LINES * self.past_cache}"
-        request = f"GET {path or self.path} HTTP/1.0\r\n{headers}\r\n"
+        request = f"GET {path} HTTP/1.0\r\n{headers}\r\n"
         try:
             connection = self._connect()
         except (BlockingIOError, TimeoutError) as error:
@@ -179,13 +225,12 @@ class PageProbe(VisitorProbe):
                     response += part
             except (BlockingIOError, TimeoutError) as error:
                 raise TimeoutError("connected, but no response") from error
-        status = response[:CHUNK].split(maxsplit=2)[1:2]
+        head, _, body = response.partition(b"\r\n\r\n")
+        status = head.split(maxsplit=2)[1:2]
         if not status or not status[0].isdigit():
             raise OSError(f"HTTP {status[0].decode(errors='replace')}" if status else "closed without a response")
-        head, _, body = response.partition(b"\r\n\r\n")
-        if self.past_cache or self.only_stored:
-            self._check_source(http.client.parse_headers(io.BytesIO(head.partition(b"\r\n")[2])))
-        return int(status[0]), body
+        lines = (line.partition(":") for line in head.decode("latin-1").split("\r\n")[1:])
+        return Response(int(status[0]), {name.lower(): value.strip() for name, _, value in lines}, body)
 
 
 class UrlProbe(PageProbe):
@@ -200,8 +245,8 @@ class UrlProbe(PageProbe):
     def _context(self) -> ssl.SSLContext:
         return ssl.create_default_context(cadata=self.ca or None)
 
-    def fetch(self, path: str = "") -> tuple[int, bytes]:
-        """Over a new connection."""
+    def request(self, path: str) -> Response:
+        """Over a new connection. Some caches ignore cookies, and others queries, so `past_cache` sends both."""
         with closing(http.client.HTTPConnection(self.host, self.port)) as connection:
             try:
                 connection.sock = self._connect()
@@ -211,9 +256,12 @@ class UrlProbe(PageProbe):
             if self.is_encrypted:
                 connection.sock = self._context.wrap_socket(connection.sock, server_hostname=self.host)
             headers = {"Host": self.authority, "User-Agent": "haproof", "Connection": "close"}
-            connection.request("GET", path or self.path, headers=headers)
+            if self.past_cache:
+                headers |= {**BYPASS_HEADERS, "Cache-Control": "no-cache"}
+                path += f"{'&' if '?' in path else '?'}haproof={secrets.token_hex(6)}"
+            connection.request("GET", path, headers=headers)
             reply = connection.getresponse()
-            return reply.status, reply.read()
+            return Response.of(reply, reply.read())
 
 
 class ClusterProbe(ServiceProbe):
@@ -296,13 +344,10 @@ class PublicPageProbe(VisitorProbe, KeepAliveProbe):
     kind: Literal["public-page"] = "public-page"
     name: str
 
-    def fetch(self, path: str = "") -> tuple[int, bytes]:
+    def request(self, path: str) -> Response:
         """Over a connection that is kept."""
         headers = {"User-Agent": "haproof", **(BYPASS_HEADERS if self.past_cache else {})}
-        reply, body = self._exchange("GET", path or self.path, "", headers, self.name)
-        if self.past_cache or self.only_stored:
-            self._check_source(reply.headers)
-        return reply.status, body
+        return Response.of(*self._exchange("GET", path, "", headers, self.name))
 
 
 class SqlProbe(ServiceProbe):
@@ -345,6 +390,9 @@ class ApiProbe(KeepAliveProbe):
 
     A PUT writes `body`, with the time in place of `@`: the API server does not write an unchanged object. Both methods
     need etcd's quorum.
+
+    Requests take turns with `names`, each in place of `*` in the path and the body. Writes to one object would compete:
+    the API server repeats all but one of them, so that a slow etcd would look like one that is down.
     """
 
     kind: Literal["api"] = "api"
@@ -352,11 +400,15 @@ class ApiProbe(KeepAliveProbe):
     body: str = ""
     certificate: str
     key: str
+    names: tuple[str, ...] = ("*",)
+    _turns: Iterator[int] = PrivateAttr(default_factory=count)
 
     def check(self) -> None:
         """Any status from 400 on is a failure."""
         headers = {"Content-Type": "application/json"} if self.body else {}
-        status = self.send(self.method, self.body.replace("@", str(time.monotonic_ns())), headers)
+        name = self.names[next(self._turns) % len(self.names)]
+        body = self.body.replace("@", str(time.monotonic_ns())).replace("*", name)
+        status = self._exchange(self.method, self.path.replace("*", name), body, headers, "")[0].status
         if status >= http.client.BAD_REQUEST:
             raise OSError(f"HTTP {status}")
 
@@ -459,13 +511,22 @@ class ProbePlan(BaseModel):
 
 def run_probe(probe: ServiceProbe, intended_s: float) -> ProbeResult:
     """Run a probe once, and return its result."""
-    started_s, error = time.monotonic(), ""
+    started_s = time.monotonic()
     try:
-        probe.check()
+        seen = probe.observe()
+        error = seen.problem and f"OSError: {seen.problem}"
     except Exception as failure:  # noqa: BLE001 - any error is a failed probe, and is recorded
-        error = f"{type(failure).__name__}: {failure}"
+        seen, error = Observation(), f"{type(failure).__name__}: {failure}"
     return ProbeResult(
-        service=probe.service, intended_s=intended_s, started_s=started_s, ended_s=time.monotonic(), error=error
+        service=probe.service,
+        intended_s=intended_s,
+        started_s=started_s,
+        ended_s=time.monotonic(),
+        error=error,
+        status=seen.status,
+        cache=seen.cache,
+        replica=seen.replica,
+        age_s=seen.age_s,
     )
 
 

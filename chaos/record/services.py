@@ -50,7 +50,9 @@ STORED_WITHIN_S = 2.0  # a page that a cache does not store by then is not for r
 ROW_INTERVAL_S, POST_INTERVAL_S, UPLOAD_INTERVAL_S = 0.1, 1.5, 2.0
 OWN_PAGES = 3  # take turns with the front page; few, so that one that fails is requested several times in a fault
 PAGE_COPIES = 2  # of each page, to find the texts that do not change with each request
-CONFIG_MAP = "haproof-drill"  # the ConfigMap that the API probes write to
+CONFIG_MAP = "haproof-drill"  # the name of the ConfigMap that the API probes read, and a label of all of theirs
+# They write to these in turn: one for each request that may be pending.
+CONFIG_MAPS = (CONFIG_MAP, *(f"{CONFIG_MAP}-{number}" for number in range(1, 22)))
 VOLUME_MOUNTS = f"/var/lib/kubelet/pods/*/volumes/kubernetes.io~nfs/{VOLUME}"
 # Scripts for SshProbe: each prints one line for each line that it reads. LOOP calls the script's function `check`; the
 # command `otherwise` runs after a failed check, and `end` after the last line. Scripts use bash's own TCP and UDP, as
@@ -244,19 +246,25 @@ def _long_timeout_probes(environment: Environment) -> list[PageProbe | PublicPag
 def _api_probes(environment: Environment, cluster: Cluster) -> list[ApiProbe]:
     document = cluster.kubeconfig
     user, authority = document["users"][0]["user"], document["clusters"][0]["cluster"]
-    path = f"/api/v1/namespaces/default/configmaps/{CONFIG_MAP}"
     reading = ApiProbe(
         service="api/read",
         host=str(environment.api_address),
         port=API_PORT,
-        path=path,
+        path="/api/v1/namespaces/default/configmaps/*",
+        names=(CONFIG_MAP,),
         ca=_decode(authority["certificate-authority-data"]),
         certificate=_decode(user["client-certificate-data"]),
         key=_decode(user["client-key-data"]),
         interval_s=SLOW_INTERVAL_S,
     )
-    body = json.dumps({"metadata": {"name": CONFIG_MAP}, "data": {"at": "@"}})  # ApiProbe replaces `@`
-    return [reading, reading.model_copy(update={"service": "api/write", "method": "PUT", "body": body})]
+    body = json.dumps({**describe_config_map("*"), "data": {"at": "@"}})  # ApiProbe replaces `*` and `@`
+    writing = {"service": "api/write", "method": "PUT", "body": body, "names": CONFIG_MAPS}
+    return [reading, ApiProbe.model_validate(reading.model_dump() | writing)]
+
+
+def describe_config_map(name: str) -> dict[str, object]:
+    """One of CONFIG_MAPS, in the API's JSON."""
+    return {"metadata": {"name": name, "labels": {CONFIG_MAP: "probe"}}}
 
 
 def _decode(data: str) -> str:

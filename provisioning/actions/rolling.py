@@ -18,7 +18,7 @@ from provisioning.actions.site import replace_stale_pods
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.target.survey import MAINTENANCE_LOCK, Survey
 
-RESTART = "planned restart"
+DRAIN, RESTART = "drain", "planned restart"
 LOG = "/var/log/haproof-maintenance.log"
 COMMAND_TIMEOUT_S = 1800
 NODE_TIMEOUT_S = 300
@@ -122,7 +122,7 @@ class Rollout:
     def restart(self, machine: Machine, timeout_s: float = BOOT_TIMEOUT_S) -> None:
         """Restart a machine, and wait until it serves again; `timeout_s` is for its boot."""
         if machine.role is Role.WORKER:
-            with self.watch.during("drain", machine):
+            with self.watch.during(DRAIN, machine):
                 self.drain(machine)
         with self.watch.during(RESTART, machine):
             self.survey.hypervisor.reboot(machine.vmid)

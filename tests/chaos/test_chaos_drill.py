@@ -8,12 +8,12 @@ import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
+from itertools import cycle
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
-import psutil
 import pytest
 
 from chaos import monitor, runner, state
@@ -21,10 +21,8 @@ from chaos.drills import DRILLS, PUBLIC, VISITORS, BudgetContext, Drill, FaultSt
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.outages import explain_unsteady
 from chaos.faults.journal import Journal, PendingHeal
-from chaos.record import services
+from chaos.record import pressure, services, silence
 from chaos.record.history import (
-    CPU_TIME,
-    CPU_TIME_TAKEN,
     FILE,
     Event,
     EventWriter,
@@ -32,6 +30,7 @@ from chaos.record.history import (
     History,
     HistoryError,
     Phase,
+    Pressure,
     ProbeResult,
     StateChange,
     StoredItem,
@@ -107,6 +106,7 @@ class FakeTarget:
     chaos: dict[str, Any] = field(default_factory=dict)
     edge: Edge | None = ENVIRONMENT.edge
     clock_s: Callable[[], float] = time.time
+    save_logs: Mock = field(default_factory=Mock)
 
     @property
     def journal(self) -> Journal:
@@ -147,6 +147,10 @@ class FakeTarget:
         if self.machines_down:
             return self.machines_down()
         return [machine.name for machine in MACHINES if self.powers.states[machine.vmid] != "running"]
+
+    def is_responding(self, address: str, _: int) -> bool:
+        (machine,) = (machine for machine in MACHINES if str(ENVIRONMENT.address(machine)) == address)
+        return self.powers.states[machine.vmid] == "running"
 
     def read_announcer_and_leader(self) -> Mapping[str, str]:
         return self.announcer_and_leader()
@@ -222,6 +226,9 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     probe_plan = SimpleNamespace(probes=[SimpleNamespace(service="vip", interval_s=INTERVAL_S)])
     write_plan = SimpleNamespace(writers=[SimpleNamespace(kind="row", interval_s=INTERVAL_S)])
     monkeypatch.setattr(runner, "TargetState", LiveState)
+    monkeypatch.setattr(monitor, "build_commands", lambda _: {})
+    monkeypatch.setattr(silence, "is_responding", fake_target.is_responding)
+    monkeypatch.setattr(runner, "save_logs", fake_target.save_logs)
     monkeypatch.setattr(runner, "DrillData", DrillData)
     monkeypatch.setattr(runner, "start_recorder", start_fake_recorder)
     monkeypatch.setattr(runner, "delete_leftovers", do_nothing)
@@ -596,11 +603,30 @@ def test_clock_step_is_reported_and_ignored(fake_target: FakeTarget) -> None:
     assert result.detected_s is None
 
 
-def test_cpu_time_taken_by_other_machines_is_recorded(fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(psutil, "cpu_times_percent", lambda: SimpleNamespace(steal=30.0))
+def test_pressure_on_this_computer_is_recorded(fake_target, monkeypatch):
+    monkeypatch.setattr(pressure, "INTERVAL_S", 0.1)
     fake_target.run()
-    states = [change.state for change in fake_target.history.select(StateChange) if change.subject == CPU_TIME]
-    assert states == [CPU_TIME_TAKEN]
+    samples = fake_target.history.select(Pressure)
+    assert {sample.machine for sample in samples} == {""}
+    assert any(sample.steal_percent is not None for sample in samples)
+    fake_target.save_logs.assert_not_called()
+
+
+def test_machine_that_answers_without_power_makes_the_drill_inconclusive(fake_target, monkeypatch):
+    monkeypatch.setattr(silence, "is_responding", lambda *_: True)
+    reason = "the fault (power cut) did not take effect: srv-tunnel01 was not seen to go down"
+    assert fake_target.run().finding == Finding(Verdict.INCONCLUSIVE, reason)
+
+
+def test_errors_that_never_end_fail_the_drill_and_its_logs_are_saved(fake_target):
+    errors = cycle(["", "", "OSError: HTTP 503"])
+    fake_target.on_fault = lambda: setattr(fake_target, "get_probe_error", lambda: next(errors))
+    began_s = time.time()
+    result = fake_target.run()
+    assert result.finding.verdict is Verdict.REFUTED
+    assert "failures did not end" in result.finding.reason
+    since_s, until_s = fake_target.save_logs.call_args.args[2]
+    assert began_s < since_s < until_s < time.time() + 1
 
 
 @pytest.mark.parametrize(

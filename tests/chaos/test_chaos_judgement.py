@@ -183,8 +183,9 @@ def test_outages_before_and_after_repair_have_own_and_common_budgets(
 @pytest.mark.parametrize(
     ("down", "taken_s", "verdict"),
     [
-        ([(12, 18)], (13.0, 17.0), Verdict.INCONCLUSIVE),
-        ([(12, 18)], (16.0, 20.0), Verdict.REFUTED),  # most of the outage has another reason
+        ([(12, 18)], (13.0, 18.0), Verdict.INCONCLUSIVE),
+        ([(12, 18)], (13.0, 17.0), Verdict.REFUTED),  # it still failed with its CPU time, after the limit
+        ([(12, 18)], (16.5, 20.0), Verdict.REFUTED),  # most of the outage has another reason
         ([(12, 18), (25, 27)], (24.0, 28.0), Verdict.REFUTED),
         ([(12, 15), (25, 27)], (24.0, 28.0), Verdict.INCONCLUSIVE),
     ],
@@ -372,7 +373,7 @@ def test_aborted_drill_within_budget_is_inconclusive() -> None:
     ("heal_times_s", "down", "reason"),
     [
         ({"heal": 19.0, "healed": 30.0}, (12.0, 30.0), None),
-        ({"heal": 19.0, "healed": 90.0}, (12.0, 38.0), "but it took 71 s to undo power cut of srvdbm01"),
+        ({"heal": 19.0, "healed": 90.0}, (12.0, 38.0), None),  # the limit had passed before the repair was slow
         ({"heal": 19.0}, (12.0, 99.0), "but power cut of srvdbm01 was never undone"),
     ],
 )

@@ -2,6 +2,7 @@
 
 import random
 from dataclasses import replace
+from itertools import accumulate
 
 import pytest
 from hypothesis import example, given, settings
@@ -9,7 +10,7 @@ from hypothesis import strategies as st
 
 from certificate.verdict import Outcome
 from chaos.drills import DRILLS
-from chaos.record.history import History, ProbeResult, WriteResult
+from chaos.record.history import History, Pressure, ProbeResult, WriteResult
 from common.verdict import Verdict
 from tests.support.drill_records import INTERVALS_S, STEADY_S, Loss, certify, create_record, evaluate, plan
 
@@ -98,6 +99,31 @@ def test_missing_probes_never_make_a_drill_pass(record, which, seed):
     incomplete = History(event for event in history.events if id(event) not in dropped)
     if evaluate(history).finding.verdict is not Verdict.PROVEN:
         assert evaluate(incomplete).finding.verdict is not Verdict.PROVEN
+
+
+def add_doubt(history, kind, after_s, length_s):
+    began_s, ended_s = STEADY_S + after_s, STEADY_S + after_s + length_s
+    if kind.endswith("percent"):
+        samples = (Pressure(machine=name, began_s=began_s, at_s=ended_s, **{kind: 99}) for name in ("", "a"))
+        return History([*history.events, *samples])
+
+    def change(request):
+        late = {"started_s": max(ended_s, request.started_s), "ended_s": max(ended_s, request.ended_s)}
+        return request.model_copy(update=late if kind == "late" else {"error": "OSError: [Errno 24] Too many"})
+
+    hit = {id(request) for request in get_requests(history) if began_s <= request.intended_s < ended_s}
+    return History(change(event) if id(event) in hit else event for event in history.events)
+
+
+kinds_of_doubt = st.sampled_from(["late", "own error", "steal_percent", "cpu_wait_percent", "io_wait_percent"])
+
+
+@seeded
+@given(records, st.lists(st.tuples(kinds_of_doubt, st.floats(0, 100), st.floats(2.5, 100)), min_size=1, max_size=3))
+def test_more_doubt_never_makes_a_drill_pass(record, doubts):
+    histories = accumulate(doubts, lambda history, doubt: add_doubt(history, *doubt), initial=create_record(**record))
+    passed = [evaluate(history).finding.verdict is Verdict.PROVEN for history in histories]
+    assert passed == sorted(passed, reverse=True)
 
 
 def list_losses_past(limit, drill):

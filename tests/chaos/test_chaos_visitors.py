@@ -93,7 +93,7 @@ def test_late_pages_are_reported() -> None:
     ]
     assert (
         measure_visitor_impact(probes("vip", None), late_pages).sentence
-        == "Visitors were served, and waited up to 6.9 s for a page."
+        == "Visitors were served, and waited up to 7.0 s for a page."
     )
 
 

@@ -50,7 +50,8 @@ WITH_CACHE_S = INTERVALS_S | dict.fromkeys((*READERS, "origin"), 0.2)
 class Loss:
     """From `after_s` after each round's fault, for `length_s`, `share[0]` of `share[1]` requests are hit.
 
-    `how`: they "fail" with `error`, "wait" until the end, are "not sent", or are acknowledged and "lost".
+    `how`: they "fail" with `error`, "wait" until the end, are "slow" by `delay_s`, are "not sent", are sent "late" at
+    the end, are acknowledged and "lost", or get a result `like` that of a real probe.
     With `number`, only in that round.
     """
 
@@ -61,6 +62,8 @@ class Loss:
     how: str = "fail"
     error: str = "OSError: HTTP 503"
     number: int | None = None
+    delay_s: float = 0.0
+    like: ProbeResult | None = None
 
 
 # What a healthy target loses.
@@ -107,24 +110,32 @@ def load(env):
 
 
 @cache
-def plan(name, env, promised_s=()):
-    """The drill as it runs on a healthy target, the faults of its rounds, and its limits; raises TargetUnavailable.
-
-    Of a drill about every machine, only the first round is planned.
-    """
-    environment, drill = load(env), DRILLS[name]
+def read_target(env):
+    """The environment, the roles of its healthy target, and its timers."""
+    environment = load(env)
     first = {machine.role: machine.name for machine in reversed(environment.machines)}
+    is_redundant = len(environment.with_role(Role.NDB_SQL)) > 1
     roles = RoleSnapshot(
         environment.machines,
         endpoint=first[Role.CONTROL_PLANE],
-        holders={role: first[role] for role in (Role.CONTROL_PLANE, Role.NDB_SQL) if env != "lab"},
+        holders={role: first[role] for role in (Role.CONTROL_PLANE, Role.NDB_SQL) if is_redundant},
         announcer=first[Role.CONTROL_PLANE],
         arbitrator=first[Role.NDB_MANAGEMENT],
         replicas={machine.name: 1 for machine in environment.with_role(Role.WORKER)},
         caches=environment.cache_machines,
     ).placed(environment, place_machines(environment))
-    kubernetes = {"node_grace_s": 16, "node_monitor_s": 2, "heartbeat_s": 4} if env != "lab" else {}
+    kubernetes = {"node_grace_s": 16, "node_monitor_s": 2, "heartbeat_s": 4} if is_redundant else {}
     timers = Timers(ndb_heartbeat_s=environment.ndb.heartbeat_interval_ms / 1000, nfs_grace_s=20, **kubernetes)
+    return environment, roles, timers
+
+
+@cache
+def plan(name, env, promised_s=()):
+    """The drill as it runs on a healthy target, the faults of its rounds, and its limits; raises TargetUnavailable.
+
+    Of a drill about every machine, only the first round is planned.
+    """
+    (environment, roles, timers), drill = read_target(env), DRILLS[name]
 
     def select(drill):
         rounds = [select_targets(drill, roles, SEED, number) for number in range(drill.rounds or 1)]
@@ -145,7 +156,7 @@ def plan(name, env, promised_s=()):
     return drill, rounds, compute_time_limits(environment, drill, context, dict(promised_s))
 
 
-def create_requests(service, losses, faults_s, end_s):
+def create_requests(service, interval_s, losses, faults_s, end_s):
     """The probes or writes of a service; of losses that overlap, the first counts."""
     spans = [
         (at + loss.after_s, loss)
@@ -154,15 +165,18 @@ def create_requests(service, losses, faults_s, end_s):
         if service in loss.services and loss.number in (None, number)
     ]
     is_write, free_s = service.startswith("write/"), 0.0
-    for number in range(int(end_s / WITH_CACHE_S[service]) + 1):
-        at_s = number * WITH_CACHE_S[service]
+    for number in range(int(end_s / interval_s) + 1):
+        at_s = number * interval_s
         since_s, loss = next(((s, loss) for s, loss in spans if s <= at_s < s + loss.length_s), (0.0, None))
         how = loss.how if loss and number % loss.share[1] < loss.share[0] else ""
         if how == "not sent" or (is_write and at_s < free_s):  # a writer sends one request at a time
             continue
-        free_s = (since_s + loss.length_s if how == "wait" else at_s) + 0.01
-        error = loss.error if how == "fail" else ""
-        request = {"intended_s": at_s, "started_s": at_s, "ended_s": free_s, "error": error}
+        answered_s = since_s + loss.length_s if how in ("wait", "late") else at_s + (loss.delay_s if how else 0)
+        free_s, error = answered_s + 0.01, loss.error if how == "fail" else ""
+        started_s = answered_s if how == "late" else at_s
+        request = {"intended_s": at_s, "started_s": started_s, "ended_s": free_s, "error": error}
+        if how == "like":
+            request |= loss.like.model_dump(exclude={"service", "intended_s", "started_s", "ended_s"})
         if not is_write:
             yield ProbeResult(service=service, **request)
             continue
@@ -206,7 +220,7 @@ def create_record(name, losses=(), env="lab", promised_s=(), services=(), round_
             for step, after_s in (("inject", 0), ("injected", 0.2), ("heal", hold_s), ("healed", hold_s + 1)):
                 events.append(FaultEvent(step=step, at_s=began_s + fault.step.after_s + after_s, **fields))
     for service in services:
-        events += create_requests(service, losses, faults_s, end_s)
+        events += create_requests(service, WITH_CACHE_S[service], losses, faults_s, end_s)
     return History([*events, Phase(name="verification", at_s=end_s), Phase(name="end", at_s=end_s + 1)])
 
 

@@ -18,7 +18,7 @@ from certificate import versions
 from certificate.history import figures
 from chaos import monitor, runner, state
 from chaos.faults.selection import RoleSnapshot
-from chaos.record.history import EventWriter, ProbeResult, StoredItem, WriteResult
+from chaos.record.history import EventWriter, ProbeResult, StateChange, StoredItem, WriteResult
 from chaos.timers import Timers
 from environments.load import find_environment, load_environment
 from environments.roles import Role
@@ -148,7 +148,12 @@ def install():
     sys.addaudithook(refuse_network)
     session.open_session = open_session
     versions.read_component_versions = figures.measure_front_page = Mock(return_value={})
-    monitor.read_cpu_state = dict
+    monitor.build_commands, runner.save_logs = Mock(return_value={}), Mock()
+    monitor.ask_machines = lambda _, machines: [
+        StateChange(subject=f"machine/{one.name}", state="silent", at_s=time.monotonic())
+        for one in machines
+        if find_switch(one.vmid).exists()
+    ]
     runner.TargetState = state.TargetState = LiveState
     runner.start_recorder = start_recorder
     runner.DrillData = Mock(return_value=Mock(read=lambda: Recorder.stored))

@@ -1,0 +1,49 @@
+"""Reads the pressure in a record: when a computer was short of something, and which machine used its CPU time."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from statistics import fmean
+
+from certificate.tolerances import CPU_TAKEN_MIN_PERCENT, CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT
+from chaos.record.history import Pressure
+
+STEAL = "steal_percent"
+# For each field of Pressure: its name in results, and the value from which it is a shortage.
+SHORTAGES = {
+    STEAL: ("CPU steal", CPU_TAKEN_MIN_PERCENT),
+    "cpu_wait_percent": ("CPU wait", CPU_WAIT_MIN_PERCENT),
+    "io_wait_percent": ("disk wait", STALL_MIN_PERCENT),
+    "memory_wait_percent": ("memory wait", STALL_MIN_PERCENT),
+}
+
+
+def group_by_machine(samples: Sequence[Pressure], began_s: float, ended_s: float) -> dict[str, list[Pressure]]:
+    """The samples of this time; those of this computer have the empty name."""
+    groups = defaultdict(list)
+    for sample in samples:
+        if began_s < sample.at_s and sample.began_s < ended_s:
+            groups[sample.machine].append(sample)
+    return dict(groups)
+
+
+def average(samples: Sequence[Pressure], field: str) -> float:
+    """The mean of a field over time; 0 if no sample has it."""
+    known = [one for one in samples if getattr(one, field) is not None]
+    return fmean([getattr(one, field) for one in known], [one.at_s - one.began_s for one in known]) if known else 0.0
+
+
+def is_short(samples: Sequence[Pressure], field: str) -> bool:
+    """Whether the mean of a field of SHORTAGES is a shortage."""
+    return average(samples, field) >= SHORTAGES[field][1]
+
+
+def describe_pressure(samples: Sequence[Pressure], field: str) -> str:
+    """The mean of a field of SHORTAGES in the samples of one computer."""
+    return f"{SHORTAGES[field][0]} {average(samples, field):.0f} % on {samples[0].machine or 'this computer'}"
+
+
+def describe_busiest(samples: Sequence[Pressure], began_s: float, ended_s: float) -> str:
+    """Of the machines that run on this computer, the one that used most CPU time, as a suffix; empty without one."""
+    groups = group_by_machine([one for one in samples if one.machine and one.is_local], began_s, ended_s)
+    cores, name = max(((average(own, "cores_used"), name) for name, own in groups.items()), default=(0.0, ""))
+    return f" (busiest: {name}, {cores:.2f} cores)" if cores else ""

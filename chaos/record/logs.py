@@ -1,0 +1,66 @@
+"""Saves what the target logged while a drill's rule was broken: Kubernetes' warnings, and each machine's journal."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from certificate.output.redaction import Redactor
+from chaos.diagnosis.quotes import shorten
+from chaos.record.history import LOGS
+from chaos.state import MALFORMED_ERRORS, UNREACHABLE_ERRORS
+from common import background
+from environments.model import Machine
+from provisioning.session import Session
+
+BEFORE_S, AFTER_S = 15.0, 10.0  # a cause comes before the failure, and may be logged after it
+TIMEOUT_S, LINES_MAX = 30.0, 100
+# kubelet, containerd and keepalived log everything with one priority, so the text decides, too.
+JOURNAL = """
+show() {{ journalctl --since @{since:.0f} --until @{until:.0f} --utc -q --no-pager --no-hostname -o short-iso "$@"; }}
+{{ show -p warning; show | grep -iE 'error|fail|timed out|Entering [A-Z]+ STATE|: [EWF][0-9]{{4}} '; }} |
+  grep -v ' sudo\\[' | sort -u | head -n {lines}
+"""
+Events = Sequence[Mapping[str, Any]]
+
+
+def save_logs(session: Session, list_warnings: Callable[[], Events], span: tuple[float, float], folder: Path) -> None:
+    """Write LOGS, without secrets; `span` is by the wall clock. A source that fails has its error there instead."""
+    since_s, until_s = span[0] - BEFORE_S, span[1] + AFTER_S
+    script = JOURNAL.format(since=since_s, until=until_s, lines=LINES_MAX)
+
+    def read_journal(machine: Machine) -> list[str]:
+        return session.shell.check(machine, script, timeout_s=TIMEOUT_S).splitlines()
+
+    sources: dict[str, Callable[[], Iterable[str]]] = {
+        "warnings of Kubernetes": lambda: sorted(select_events(list_warnings(), since_s, until_s))[:LINES_MAX],
+        **{f"journal of {machine.name}": partial(read_journal, machine) for machine in session.environment.machines},
+    }
+    reads = {name: partial(_read_source, source) for name, source in sources.items()}
+    redactor, lines = Redactor.of(session.environment), [f"From {_format(since_s)} to {_format(until_s)}"]
+    for name, found in background.gather(reads, TIMEOUT_S, [f"not read within {TIMEOUT_S:g} s"]).items():
+        lines += ["", f"== {name}", *(shorten(redactor.text(line)) for line in found)]
+    (folder / LOGS).write_text("\n".join([*lines, ""]), encoding="utf-8")
+
+
+def select_events(events: Events, since_s: float, until_s: float) -> Iterator[str]:
+    """A line for each event, in the API's JSON, that happened in this time or was repeated around it."""
+    for event in events:
+        first = event.get("firstTimestamp") or event.get("eventTime") or event["metadata"]["creationTimestamp"]
+        last = event.get("lastTimestamp") or (event.get("series") or {}).get("lastObservedTime") or first
+        first_s, last_s = (datetime.fromisoformat(text).timestamp() for text in (first, last))
+        if first_s <= until_s and since_s <= last_s:
+            about = f"{event['involvedObject'].get('kind')} {event['involvedObject'].get('name')}"
+            yield f"{_format(last_s)} {about}: {event.get('reason')}: {event.get('message')}"
+
+
+def _read_source(read: Callable[[], Iterable[str]]) -> list[str]:
+    try:
+        return list(read()) or ["none"]
+    except (*UNREACHABLE_ERRORS, *MALFORMED_ERRORS) as error:
+        return [f"not read: {type(error).__name__}: {error}"]
+
+
+def _format(at_s: float) -> str:
+    return f"{datetime.fromtimestamp(at_s, UTC):%FT%TZ}"

@@ -1,0 +1,222 @@
+"""What a drill records about causes, when that is a doubt, and how its result names it."""
+
+import json
+import os
+import subprocess
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from chaos.evaluation.report import build_verdict, format_result
+from chaos.record import logs, pressure, services
+from chaos.record.history import LOGS, Aborted, History, Phase, Pressure, ProbeResult, StateChange
+from chaos.record.probe import ApiProbe, PageProbe, UrlProbe, run_probe
+from common.cdn import explain_stored
+from common.poll import poll
+from common.verdict import Verdict
+from provisioning.clients.ssh import Unreachable
+from tests.support.drill_records import PAGES, SITE, Loss, create_record, evaluate, load
+from tests.support.planned_records import built, judge
+from tests.support.served import run_server
+
+WORKER = "srvk8s-worker02"
+LATE = Loss(SITE, 52, 5)  # from 62 to 67 s of the record, after the limit of a lost worker
+
+
+def record(*events, losses=(LATE,)):
+    return History([*create_record("worker-power", losses, services=(*SITE, "sql", "write/post")).events, *events])
+
+
+def sample(machine="", span=(60, 70), **values):
+    return Pressure(machine=machine, began_s=span[0], at_s=span[1], **values)
+
+
+@pytest.mark.parametrize(
+    ("own", "is_local", "reason"),
+    [
+        (sample(cpu_wait_percent=95), True, "CPU wait 95 % on this computer (busiest: a, 1.50 cores), from 60.0 to 70"),
+        (sample(io_wait_percent=25), True, "disk wait 25 %"),
+        (sample(memory_wait_percent=25), True, "memory wait 25 %"),
+        (sample(steal_percent=20), False, "CPU steal 20 %"),
+        (sample(cpu_wait_percent=79, io_wait_percent=24, memory_wait_percent=24, steal_percent=19), True, ""),
+        (sample(cpu_wait_percent=95), False, ""),
+        (sample(cpu_wait_percent=95, span=(60, 65)), True, ""),
+    ],
+)
+def test_only_pressure_that_may_have_caused_the_failure_makes_it_inconclusive(own, is_local, reason):
+    finding = evaluate(record(own, sample("a", is_local=is_local, cores_used=1.5))).finding
+    assert finding.verdict is (Verdict.INCONCLUSIVE if reason else Verdict.REFUTED)
+    assert reason in finding.reason
+
+
+@pytest.mark.parametrize(
+    ("losses", "verdict"), [((), Verdict.PROVEN), ((Loss(("write/post",), 5, 3, how="lost"),), Verdict.REFUTED)]
+)
+def test_pressure_casts_no_doubt_on_served_requests_or_lost_writes(losses, verdict):
+    assert evaluate(record(sample(steal_percent=90, span=(0, 200)), losses=losses)).finding.verdict is verdict
+
+
+@pytest.mark.parametrize(("steal", "verdict"), [(0, Verdict.REFUTED), (50, Verdict.INCONCLUSIVE)])
+def test_wait_for_a_healthy_target_is_in_doubt_under_pressure(steal, verdict):
+    events = record(
+        Aborted(reason="not healthy", failed=True, at_s=90), sample(steal_percent=steal, span=(70, 90)), losses=()
+    ).events
+    assert evaluate(History(e for e in events if not (isinstance(e, Phase) and e.at_s > 75))).finding.verdict is verdict
+
+
+@pytest.mark.parametrize(("length_s", "word"), [(130, "inconclusive"), (150, "failed")])
+def test_slow_repair_is_a_doubt_only_while_it_lasts(length_s, word):
+    judged = judge(built("lab", "file-server-power").changed(heal_s=105, recovery_s=30), Loss(SITE, 0.2, length_s))
+    assert judged.word == word
+    assert ("it took 105 s to undo" in judged.text) is (word == "inconclusive")
+
+
+def test_missing_probes_do_not_excuse_an_outage_at_another_time():
+    assert evaluate(record(losses=(Loss(SITE, 5, 5, how="not sent"), LATE))).finding.verdict is Verdict.REFUTED
+
+
+@pytest.mark.parametrize(("up_s", "reason"), [(30, "was up 20 s after the fault began"), (70.5, "")])
+@pytest.mark.parametrize(
+    ("subject", "down", "up"), [(f"machine/{WORKER}", "silent", "answers"), ("machines", f"down: {WORKER}", "healthy")]
+)
+def test_machine_must_stay_down_until_the_repair(subject, down, up, up_s, reason):
+    changes = (StateChange(subject=subject, state=state, at_s=at_s) for state, at_s in ((down, 11), (up, up_s)))
+    result = evaluate(record(*changes, losses=()))
+    assert result.finding.verdict is (Verdict.INCONCLUSIVE if reason else Verdict.PROVEN)
+    assert reason in result.finding.reason
+    assert result.detected_s is None
+
+
+def test_cause_names_the_dependency_the_pressure_and_who_answered():
+    reply = ProbeResult(
+        service="", intended_s=0, started_s=0, ended_s=0, error="OSError: HTTP 500", replica="w", cache="c"
+    )
+    losses = (Loss(PAGES, 52, 5, how="like", like=reply), Loss(("sql",), 52, 5))
+    history = record(sample("srvdbm01", is_local=False, io_wait_percent=70), losses=losses)
+    result = evaluate(history)
+    assert result.finding.verdict is Verdict.REFUTED
+    assert result.cause == (
+        "database reads failed too; disk wait 70 % on srvdbm01; "
+        "seen as 5 \N{MULTIPLICATION SIGN} HTTP 500 from w through c between 62 and 66 s"
+    )
+    assert "\nCause: database reads" in format_result(history, result)
+    assert build_verdict(history, result)["layers"]["page/vip"]["outages"][0]["errors"] == {"HTTP 500": 5}
+
+
+def test_unknown_cause_is_said_so_and_stays_a_failure():
+    result = evaluate(record(sample(cpu_wait_percent=3), losses=(Loss(SITE, 0.2, 30, (1, 3)), LATE)))
+    assert result.finding.verdict is Verdict.REFUTED
+    assert result.cause.startswith("not found (at most CPU wait 3 % on this computer); seen as 50 ")
+    assert result.broken_s == pytest.approx((62, 67), abs=0.2)
+
+
+def test_pressure_is_the_growth_of_the_counters():
+    def read(n):
+        return pressure.Reading.parse(
+            f"/proc/stat cpu  {n * 40} 0 {n * 10} {n * 20} 0 0 0 {n * 30} 0 0 ctxt 5 "
+            f"/proc/pressure/cpu some avg10=0.00 total={n * 1_500_000} full avg10=0.00 total=0 "
+            f"/proc/pressure/io some avg10=0.00 total={n * 900_000} full avg10=0.00 total={n * 200_000} "
+            f"/sys/fs/cgroup/cpu.stat usage_usec {n * 1_000_000} user_usec 1",
+            2.0 * n,
+        )
+
+    expected = {"cores_used": 0.5, "busy_percent": 80, "steal_percent": 30, "cpu_wait_percent": 75}
+    assert read(2).since(read(1), "a") == sample("a", (2, 4), io_wait_percent=10, **expected)
+
+
+def test_machines_are_sampled_and_a_refused_login_is_not_repeated(monkeypatch, tmp_path):
+    monkeypatch.setattr(pressure, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(pressure, "RECONNECT_S", 0.0)
+    samples, logins = [], tmp_path / "logins"
+    commands = {
+        "here": ("bash", "-c", pressure.SCRIPT),
+        "reboots": ("sh", "-c", "for n in 1 2; do read _; echo ctxt $n; done"),
+        "refuses": ("sh", "-c", f"echo >> {logins}"),
+    }
+    with pressure.record_pressure(commands, samples.append):
+        poll(
+            "samples",
+            lambda: all([one.machine for one in samples].count(name) > 3 for name in ("here", "reboots")),
+            timeout_s=30,
+            interval_s=0.05,
+        )
+    assert {one.machine: one.is_local for one in samples} == {"": True, "here": True, "reboots": False}
+    assert logins.read_text() == "\n"
+
+
+def test_logs_have_the_warnings_of_that_time_and_no_secret(tmp_path, monkeypatch):
+    (tmp_path / "journalctl").write_text(
+        "#!/bin/sh\ncase $* in *warning) ;; *) echo 'failed: password-1234'; echo fine;; esac"
+    )
+    (tmp_path / "journalctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    monkeypatch.setattr(logs.Redactor, "of", lambda _: logs.Redactor(["password-1234"]))
+
+    def check(machine, script, **_):
+        if machine.name != WORKER:
+            raise Unreachable("no route")
+        return subprocess.check_output(["sh", "-c", script], text=True)
+
+    events = [
+        {"eventTime": f"1970-01-01T00:0{minute}:00.5Z", "involvedObject": {"kind": "Pod", "name": name}}
+        for minute, name in ((0, "earlier"), (2, "then"), (5, "later"))
+    ]
+    logs.save_logs(
+        SimpleNamespace(environment=load("lab"), shell=Mock(check=check)), lambda: events, (100, 130), tmp_path
+    )
+    text = (tmp_path / LOGS).read_text()
+    assert [line.split()[2] for line in text.splitlines() if " Pod " in line] == ["then:"]
+    assert f"== journal of {WORKER}\nfailed: (hidden)\n\n" in text
+    assert "== journal of srv-nfs01\nnot read: Unreachable" in text
+
+
+@pytest.fixture
+def server():
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.wfile.write(self.server.response)
+
+    with run_server(ThreadingHTTPServer(("127.0.0.1", 0), Handler)) as running:
+        yield running
+
+
+def test_probe_records_who_answered_also_for_a_failure(server):
+    server.response = b"HTTP/1.0 503 No\r\nx-cache: stale\r\nX-Cache-Name: c\r\nX-Replica: w\r\nAge: 7\r\n\r\n"
+    result = run_probe(PageProbe(service="vip", host="127.0.0.1", port=server.server_port, timeout_s=30), 0)
+    assert (result.ok, result.status, result.cache, result.replica, result.age_s) == (False, 503, "c", "w", 7)
+
+
+def test_time_in_which_a_cdn_answered_was_not_measured(server):
+    server.response = b"HTTP/1.0 200 OK\r\nCF-Cache-Status: STALE\r\n\r\n"
+    probe = UrlProbe(
+        service="", host="127.0.0.1", port=server.server_port, authority="a", past_cache=True, timeout_s=30
+    )
+    finding = evaluate(record(losses=[Loss(SITE, 0.2, 60, how="like", like=run_probe(probe, 0))])).finding
+    assert finding.verdict is Verdict.INCONCLUSIVE
+    assert "a cache in front of the site answered (cf-cache-status: STALE)" in finding.reason
+
+
+@pytest.mark.parametrize(
+    ("header", "is_stored"),
+    [
+        *((one, True) for one in ("X-Cache: TCP_HIT", "Cache-Status: Edge; hit", "X-Proxy-Cache: UPDATING", "Age: 11")),
+        *((one, False) for one in ("CF-Cache-Status: DYNAMIC", "X-Cache: MISS from white", "Age: 0", "Age: x")),
+        ("Cache-Control: stale-if-error=60", False),
+    ],
+)
+def test_stored_responses_are_known_by_their_headers(header, is_stored):
+    assert bool(explain_stored(dict([header.split(": ")]))) is is_stored
+
+
+def test_pending_writes_to_the_api_never_share_an_object(monkeypatch):
+    data = dict.fromkeys(("certificate-authority-data", "client-certificate-data", "client-key-data"), "")
+    cluster = Mock(kubeconfig={"users": [{"user": data}], "clusters": [{"cluster": data}]})
+    monkeypatch.setattr(ApiProbe, "_exchange", exchange := Mock(return_value=(Mock(status=200), b"")))
+    _, writing = services._api_probes(load("lab"), cluster)
+    for _ in range(writing.pending_max):
+        writing.check()
+    sent = {call.args[1].rpartition("/")[2]: json.loads(call.args[2])["metadata"] for call in exchange.call_args_list}
+    assert len(sent) == writing.pending_max
+    assert sent == {name: services.describe_config_map(name)["metadata"] for name in services.CONFIG_MAPS}
