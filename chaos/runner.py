@@ -67,7 +67,7 @@ from chaos.record.scenario import SCENARIO
 from chaos.record.services import CONFIG_MAP, CONFIG_MAPS, describe_config_map, plan_probes, plan_writes
 from chaos.record.tail import Tail
 from chaos.record.workload import WritePlan
-from chaos.state import UNREACHABLE_ERRORS, TargetState, list_items
+from chaos.state import UNREACHABLE_ERRORS, HealthUnknown, TargetState, list_items
 from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, Budget, Timers, after_host_boot, full_recovery
 from common.command import spell
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -349,7 +349,8 @@ class DrillRun:
         try:
             return poll("a healthy target", read_target, timeout_s=HEALTHY_TIMEOUT_S, interval_s=CHECK_INTERVAL_S)
         except UNREACHABLE_ERRORS as error:
-            raise DrillNotStarted(f"the target is not healthy, so no fault is injected: {error}") from error
+            problem = "could not be checked" if isinstance(error.__cause__, HealthUnknown) else "is not healthy"
+            raise DrillNotStarted(f"the target {problem}, so no fault is injected: {error}") from error
 
     def _heal(self, event_writer: EventWriter) -> None:
         """Undo all faults that are left; if that fails, say how to do it manually."""
@@ -553,6 +554,8 @@ class DrillRun:
         try:
             poll("a healthy target", healthy, timeout_s=self._recovery.total_s, interval_s=CHECK_INTERVAL_S)
         except DeadlineExceeded as error:
+            if isinstance(error.__cause__, HealthUnknown):
+                raise DrillStopped(f"the target's health could not be checked: {error.last_state}") from error
             raise TargetFailed(
                 f"expected a healthy target within {self._recovery.total_s:.0f} s ({self._recovery}), "
                 f"found {error.last_state}"

@@ -18,7 +18,11 @@ from provisioning.clients.ssh import Unreachable
 from provisioning.session import Session
 
 INTERVAL_S, RECONNECT_S = 2.0, 6.0
-FILES = ("/proc/stat", "/proc/pressure/cpu", "/proc/pressure/io", "/proc/pressure/memory", "/sys/fs/cgroup/cpu.stat")
+FILES = (
+    "/proc/stat",
+    *(f"/proc/pressure/{resource}" for resource in ("cpu", "io", "memory")),
+    *(f"{root}/cpu.stat" for root in ("/sys/fs/cgroup", "/sys/fs/cgroup/unified")),  # the second beside cgroup v1
+)
 # For each line that it reads, it prints one with the name and the content of each file. It starts no program.
 SCRIPT = f"""
 while read -r _; do

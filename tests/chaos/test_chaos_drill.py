@@ -618,6 +618,13 @@ def test_machine_that_answers_without_power_makes_the_drill_inconclusive(fake_ta
     assert fake_target.run().finding == Finding(Verdict.INCONCLUSIVE, reason)
 
 
+def test_check_that_does_not_finish_is_no_failure_of_the_target(fake_target):
+    fake_target.on_fault = lambda: fake_target.states.update(nodes=state.TIMED_OUT)
+    finding = fake_target.run().finding
+    assert finding.verdict is Verdict.INCONCLUSIVE
+    assert "the target's health could not be checked: nodes" in finding.reason
+
+
 def test_errors_that_never_end_fail_the_drill_and_its_logs_are_saved(fake_target):
     errors = cycle(["", "", "OSError: HTTP 503"])
     fake_target.on_fault = lambda: setattr(fake_target, "get_probe_error", lambda: next(errors))
