@@ -335,12 +335,13 @@ def test_backports_are_removed_from_apt_sources(monkeypatch: pytest.MonkeyPatch,
 
 
 def test_machines_have_packages_that_drills_need(monkeypatch: pytest.MonkeyPatch, job: Job) -> None:
-    """Debian's cloud image lacks all of them. Without arping, no drill starts on a computer behind a router."""
+    """Debian's cloud image lacks some of them. Without arping, no drill starts on a computer behind a router."""
     for has_agent_port in (True, False):
         host = FakeHost(HasAgentPort=has_agent_port)
         host.plan_operations(monkeypatch, lambda: common.prepare(job.nodes[0]))
         packages = [name for arguments in host.planned.values() for name in arguments.get("packages", [])]
-        assert packages == ["iputils-arping", "nftables"] + ["qemu-guest-agent"] * has_agent_port
+        tools = ["curl", "iproute2", "iputils-arping", "nftables", "procps", "python3"]
+        assert packages == tools + ["qemu-guest-agent"] * has_agent_port
         started = {"service": "qemu-guest-agent", "running": True} if has_agent_port else None
         assert host.planned.get("start the guest agent") == started
 

@@ -58,11 +58,12 @@ NOT_INSTALLED = {
         resize2fs rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat swapoff sync systemctl systemd-analyze
         systemd-detect-virt systemd-run tail tar tee timeout touch tr tune2fs umount uname uniq unshare wc xargs
     """,
-    "the shell": "case cd command echo eval exec exit export kill local printf read return set test trap wait",
+    "the shell": "case cd command echo eval exec exit export kill local mapfile printf read return set test trap wait",
     "the cloud image: without them, haproof cannot log in": "cloud-init sudo",
     "run in a container, or on another computer": "docker-entrypoint.sh haproof python qm ssh wget",
     "words of messages, subcommands and other languages": """
-        add has include init invalid print remove see snapshots upgrade use write
+        add and at for from has in include init invalid of on or print remove run see snapshots the to upgrade use with
+        write
     """,
 }
 
