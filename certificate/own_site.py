@@ -14,10 +14,15 @@ from environments.site import OTHER
 from provisioning.actions.machines import is_responding
 from provisioning.clients.kubeconfig import ClusterUnreadable
 from provisioning.clients.proxmox import HypervisorError
-from provisioning.existing.discovery import is_ready
 from provisioning.existing.facts import SiteFacts
+from provisioning.existing.objects import is_ready
 from provisioning.existing.session import SiteSession
-from provisioning.existing.weak_points import describe_parts, explain_weak_control_plane, list_weak_points
+from provisioning.existing.weak_points import (
+    describe_parts,
+    explain_weak_control_plane,
+    list_unexamined,
+    list_weak_points,
+)
 
 
 def read_site_promises(path: Path, facts: SiteFacts) -> tuple[Promise, ...]:
@@ -61,8 +66,8 @@ def describe_site(session: SiteSession, promises: Path) -> dict[str, Any]:
 
 
 def _list_parts(facts: SiteFacts) -> dict[str, str]:
-    """The workload, its volumes and its database, as the terminal has them."""
-    parts = list(describe_parts(facts))
+    """The parts and what was not examined, as the terminal has them."""
+    parts = [*describe_parts(facts), *(("not examined", text) for text in list_unexamined(facts))]
     return {kind: "; ".join(text for name, text in parts if name == kind) for kind, _ in parts}
 
 

@@ -347,6 +347,9 @@ class Certificate:
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print why scenarios were not tested, a line per promise, then the verdict; with -v, untested scenarios."""
+        if is_site_check(self._config):
+            self._write_verdict(terminalreporter)
+            return
         if reports := terminalreporter.stats.get(CATEGORY):
             terminalreporter.section(CATEGORY, yellow=True)
             for reason, count in Counter(str(vars(report)["not_tested"]) for report in reports).items():
@@ -376,12 +379,23 @@ class Certificate:
         if self._record is None or self._tested is None:
             return
         terminal.section("certificate")
-        write_outcome(terminal, self._record)
-        folder = self.evidence_folder(self._tested.target)
+        folder, record = self.evidence_folder(self._tested.target), self._record
+        if is_site_check(self._config):
+            failed = ", ".join(row.promise.id for row in record.promises if row.verdict is Verdict.REFUTED)
+            terminal.write_line(f"{record.outcome.capitalize()}: {f'{failed} failed' if failed else 'no drill ran'}.")
+            terminal.write_line(f"The page:   {folder}/certificate.html")
+            return
+        # The warnings of an existing site are its weak points, which come before the promises.
+        write_outcome(terminal, record.model_copy(update={"warnings": ()}) if SITE in self._config.stash else record)
         terminal.write_line(f"The page:   {folder}/certificate.html")
         key = self._config.option.signing_key
         arguments = shlex.join([str(folder), *(["--key", str(key)] if key else [])])
         terminal.write_line(f"Verify it:  {spell('python -m certificate verify')} {arguments}")
+
+
+def is_site_check(config: pytest.Config) -> bool:
+    """Whether this run only looks at an existing site. Without -v, its promises are then left to the page."""
+    return SITE in config.stash and not config.getoption("chaos", "") and config.get_verbosity() <= 0
 
 
 def _measure_front_page(environment: Environment) -> dict[str, float]:

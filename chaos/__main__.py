@@ -5,7 +5,7 @@ import random
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -24,8 +24,8 @@ from certificate.verdict import select_deciding_finding
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.report import print_result, write_report
-from chaos.existing.drills import EACH_MACHINE, create_machine_drills, plan_fault
-from chaos.existing.report import format_machine_table
+from chaos.existing.drills import EACH_MACHINE, create_machine_drills, describe_fault, plan_fault
+from chaos.existing.report import format_machine_table, wrap
 from chaos.existing.runner import SiteDrillRun
 from chaos.existing.state import SiteState as ExistingSite
 from chaos.faults.healer import heal_now, start_healer
@@ -169,8 +169,9 @@ def _run_on_site(name: str, chaos: str, env: str, seed: int, out: Path, *, verbo
             command = build_command("run", drill.name, env=env, chaos=chaos, seed=seed)
             if dry_run:
                 faults = plan_fault(session, drill, ExistingSite(session).roles(), seed)
-                plan = [*describe_plan(session.environment, [faults]), f"Nothing was changed. To run it: {command}"]
-                typer.echo("\n".join(plan))
+                plan = [wrap(line, "", "  ") for line in describe_fault(session, faults)]
+                typer.echo("\n".join([*plan, f"Nothing was changed. To run it: {command}"]))
+                session.drilled.update(machine.name for machine in faults[0].machines)
                 return Finding(Verdict.PROVEN), None
             with start_healer(session.state, env) as healer:
                 finding = _run_drill(session, healer, drill, seed, command, out, verbose=verbose).finding
@@ -179,19 +180,28 @@ def _run_on_site(name: str, chaos: str, env: str, seed: int, out: Path, *, verbo
         with nullcontext() if dry_run else session.locked(f"the drill {name}"):
             if name != EACH_MACHINE:
                 return EXIT[run_one(drills[name])[0].verdict]
-            findings, rows = [], dict[str, Path | Finding]()
+            return EXIT[_run_each_machine(session, by_machine, run_one).verdict]
+
+
+def _run_each_machine(
+    session: SiteSession, drills: Mapping[str, Drill], run_one: Callable[[Drill], tuple[Finding, Path | None]]
+) -> Finding:
+    """Print a line for each machine. After a drill that failed or was stopped, no other starts."""
+    findings, rows, stop = [], dict[str, Path | Finding](), None
+    try:
+        for machine, drill in drills.items():
             try:
-                for machine, drill in by_machine.items():
-                    try:
-                        finding, folder = run_one(drill)
-                    except NotTested as error:
-                        finding, folder = Finding(Verdict.NOT_TESTED, str(error)), None
-                    findings.append(finding)
-                    if folder or finding.reason:
-                        rows[machine] = folder or finding
-            finally:
-                typer.echo("\n".join(["", *format_machine_table(rows, session.facts)]) if rows else "")
-    return EXIT[select_deciding_finding(findings).verdict]
+                finding, folder = (stop, None) if stop else run_one(drill)
+            except NotTested as error:
+                finding, folder = Finding(Verdict.NOT_TESTED, str(error)), None
+            findings.append(finding)
+            if folder or finding.reason:
+                rows[machine] = folder or finding
+            if finding.verdict in (Verdict.REFUTED, Verdict.INCONCLUSIVE):
+                stop = Finding(Verdict.NOT_TESTED, f"the drill of {machine} did not pass; run this one by its name")
+    finally:
+        typer.echo("\n".join(["", *format_machine_table(rows, session.facts)]) if rows else "")
+    return select_deciding_finding(findings)
 
 
 @app.command(name="strike")

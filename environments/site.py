@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import re
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, ClassVar, Literal, Self, cast
@@ -38,6 +39,13 @@ class Site(Section):
         str | None, Field(pattern=r"^[\w.:\[\]-]+$", description="host of the database, if the Pods do not show it")
     ] = None
     probe: Annotated[str | None, Field(pattern=r"^/[!-~]*$", description="path to request instead of pages")] = None
+
+    @field_validator("url", mode="before")
+    @classmethod
+    def _has_a_scheme(cls, value: object) -> object:
+        if isinstance(value, str) and re.fullmatch(r"[\w.-]+(:\d+)?(/[\w./-]*)?", value):
+            raise ValueError(f"has no scheme; write https://{value}")
+        return value
 
     @field_validator("url")
     @classmethod
@@ -95,6 +103,28 @@ class SiteHypervisor(Section):
         )
 
 
+class SiteChaos(Chaos):
+    """The limits of drills, and what the owner knows of the stores."""
+
+    accepted_risks: Annotated[tuple[str, ...], Field(description="risks as a refused drill names them")] = ()
+    health_command: Annotated[
+        str | None,
+        Field(
+            pattern=r"^\s*[^\s\x00][^\x00]*$", description="shell command that succeeds while all stores are healthy"
+        ),
+    ] = None
+    settle_s: Annotated[
+        float | None, Field(gt=0, le=86400, description="how long stores need to catch up after a fault")
+    ] = None
+
+    @field_validator("accepted_risks")
+    @classmethod
+    def _name_risks(cls, values: tuple[str, ...]) -> tuple[str, ...]:
+        if not all(re.fullmatch(r"(data|degraded|runner):[\w./-]+", value) for value in values):
+            raise ValueError("expected risks as a refused drill names them, such as data:blog/db")
+        return values
+
+
 class SiteMachine(Machine):
     """A machine that was discovered. `vmid` is 0 unless drills may cut its power; `no_vm` then says why.
 
@@ -130,7 +160,7 @@ class OwnSite(Section):
     ] = ()
     hypervisor: Annotated[SiteHypervisor | None, Field(description="for power cuts")] = None
     ssh: Annotated[Ssh | None, Field(description="for cutting machines off the network")] = None
-    chaos: Annotated[Chaos, Field(description="limits of drills")] = Chaos()
+    chaos: Annotated[SiteChaos, Field(description="limits of drills")] = SiteChaos()
     nightly: Annotated[Nightly, Field(description="nightly tests and their messages")] = Nightly()
     backup: ClassVar[None] = None
     _machines: tuple[SiteMachine, ...] = PrivateAttr(())

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -9,31 +10,34 @@ from typing import Any
 
 import pytest
 
-from certificate.output.page import VERDICT
+from certificate.output.page import RESULTS, VERDICT
 from certificate.promises import Scenario
-from certificate.pytest_plugin import OWN_SCENARIO, SITE, SITE_SCENARIOS
+from certificate.pytest_plugin import OWN_SCENARIO, PLUGIN, SITE, SITE_SCENARIOS, is_site_check
 from certificate.verdict import CORE, DRILL, classify_error, select_deciding_finding
 from chaos.drills import Drill
 from chaos.evaluation.drill import DrillResult
 from chaos.existing.drills import API, NO_USER, create_machine_drills, describe_drills, explain_untested_store
-from chaos.existing.report import add_weak_point, format_machine_table, wrap
+from chaos.existing.front_page import FrontPage, read_front_page
+from chaos.existing.report import add_weak_point, format_check, format_machine_table, wrap
 from chaos.existing.state import SiteState
 from chaos.planning import DrillNotStarted
-from chaos.state import HEALTHY_STATE
+from chaos.state import HEALTHY_STATE, UNFINISHED, is_late
 from common.provider_interface import ProviderError
-from common.verdict import Finding, NotTested, Verdict
-from environments.load import EnvironmentInvalid, is_own_site
+from common.verdict import Finding, Gap, NotTested, Verdict
+from environments.load import EnvironmentInvalid, find_environment, is_own_site
 from environments.roles import Role
 from environments.site import OTHER, SiteMachine
+from environments.validation import InvalidSetting
 from provisioning.action import ActionFailed
 from provisioning.existing.session import SiteSession, open_site
-from provisioning.existing.weak_points import describe_site, explain_one_node
+from provisioning.existing.weak_points import explain_one_node
 from steps.drills import OWN_SITE, DrillRunner, Inconclusive, check_finding, whole_again
 from steps.own_drills import MODULE, OwnDrillTest
 
 FILE = "any site"  # in place of a feature file's name
 CHECKS_TIMEOUT_S = 30.0
 STATES = pytest.StashKey[Mapping[str, str]]()
+PAGE = pytest.StashKey[FrontPage]()  # at the start of the run, if the site has answered
 ROWS = pytest.StashKey[dict[str, Path | Finding]]()  # of the table of machines
 
 
@@ -94,7 +98,13 @@ def _check_parts(parts: tuple[str, ...], session: SiteSession, request: pytest.F
     if STATES not in stash:
         stash[STATES] = SiteState(session).states(CHECKS_TIMEOUT_S)
     wrong = [f"{part}: {stash[STATES][part]}" for part in parts if stash[STATES][part] != HEALTHY_STATE]
+    if wrong and "site" not in parts and len(wrong) == sum(is_late(stash[STATES][part]) for part in parts):
+        raise Inconclusive("; ".join(wrong))
+    if "site" in parts and stash[STATES]["site"].startswith(UNFINISHED):
+        raise Inconclusive(*wrong)
     assert not wrong, "; ".join(wrong)
+    if "site" in parts and PAGE in stash and stash[PAGE].is_stored:
+        raise NotTested(stash[PAGE].doubt)
 
 
 def _check_spread(session: SiteSession, _: pytest.FixtureRequest) -> None:
@@ -102,6 +112,8 @@ def _check_spread(session: SiteSession, _: pytest.FixtureRequest) -> None:
     workload = session.facts.workload
     is_tied = any(volume.is_local for volume in workload.volumes) and explain_one_node(workload)
     assert not is_tied, explain_one_node(workload)
+    if explain_one_node(workload) and (unread := next((one for one in workload.volumes if one.unread), None)):
+        raise NotTested(f"the volume {unread.name} could not be read, and may tie the site to its node")
 
 
 def _run_drill(machine: str, drill: Drill, session: SiteSession, request: pytest.FixtureRequest) -> None:
@@ -189,14 +201,26 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         return
     try:
         config.stash[SITE] = site = open_site(config.option.env)
+        _require_front_page(config, site)
     except (EnvironmentInvalid, ProviderError, ActionFailed, OSError) as error:
-        sys.stderr.write(f"{error}\n")
+        sys.stderr.writelines(f"{wrap(line, '', '  ')}\n" for line in str(error).splitlines())
+        config.pluginmanager.set_blocked("terminalreporter")  # it would report the exit as an interruption
         pytest.exit("nothing was tested", returncode=2)
+    if is_site_check(config) and (terminal := config.pluginmanager.get_plugin("terminalreporter")):
+        config.option.verbose, config.option.tbstyle, terminal.reportchars = -2, "no", ""  # the summary has it all
     config.stash[ROWS] = {}
     config.stash[SITE_SCENARIOS] = {
         Scenario(FILE, one.title): ("\n  ".join([f"Scenario: {one.title}", *one.steps]), frozenset(one.tags))
         for one in list_site_scenarios(site)
     }
+
+
+def _require_front_page(config: pytest.Config, site: SiteSession) -> None:
+    """Raise EnvironmentInvalid if site.url leads to something else. A site that is down fails its scenario."""
+    with suppress(OSError):
+        config.stash[PAGE] = page = read_front_page(site.site.site)
+        if page.is_mistake:
+            raise EnvironmentInvalid(find_environment(config.option.env), [InvalidSetting("site.url", page.state)])
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -226,12 +250,17 @@ def _create_test(module: pytest.Module, scenario: SiteScenario) -> pytest.Functi
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, config: pytest.Config
 ) -> Generator[None, None, None]:
-    """The site's parts before the promises; after them, a line for each machine, or what drills would do."""
+    """Weak points and parts before the promises; after them, a line for each machine, or what drills would do."""
     if not (site := config.stash.get(SITE, None)):
         return (yield)
     terminalreporter.section(site.site.name)
-    for name, text in describe_site(site.facts):
-        terminalreporter.write_line(wrap(f"{name:<16}{text}", "", " " * 16))
+    scenarios = config.pluginmanager.getplugin(PLUGIN).scenarios() if is_site_check(config) else ()
+    shown = [one for one in scenarios if one.failed or (one.gap is Gap.IMPOSSIBLE and DRILL not in one.tags)]
+    problems = [(RESULTS.get(one.verdict, str(one.verdict)), one.reason) for one in shown]
+    if (page := config.stash.get(PAGE, None)) and page.doubt and not page.is_stored:
+        problems.append(("warning", page.doubt))
+    for line in format_check(site.facts, problems):
+        terminalreporter.write_line(line)
     yield
     rows = config.stash[ROWS]
     terminalreporter.section("machines" if rows else "what drills would do")

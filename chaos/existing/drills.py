@@ -2,20 +2,23 @@
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
+from typing import Literal
 
 from certificate.output.evidence import slug
 from chaos.drills import EDITORS, BudgetContext, Drill, FaultStep
+from chaos.existing.gate import FOR_MORE, Gate, advise_acceptance, find_runner, select_open
 from chaos.faults import scripts
 from chaos.faults.cutoff import BY_HAND, ISOLATION
 from chaos.faults.kinds import KINDS, FaultKind, HypervisorFault, ShellFault, get_kind
 from chaos.faults.selection import RoleSnapshot, TargetUnavailable
 from chaos.own.sentences import match_sentence
-from chaos.planning import PlannedFault, count_machines_down, select_targets
+from chaos.planning import PlannedFault, count_machines_down, describe_plan, select_targets
 from chaos.timers import Budget, Timers, endpoints_dropped, full_recovery, outage_until_restart
 from common.verdict import NotTested
-from environments.site import OwnSite, SiteMachine
+from environments.site import OTHER, OwnSite, SiteMachine
 from provisioning.clients.ssh import Unreachable
-from provisioning.existing.facts import SiteFacts
+from provisioning.existing.facts import Danger, PartKind, Risk, SiteFacts
+from provisioning.existing.objects import ClusterObjects, list_nodes, remove_kind
 from provisioning.existing.session import SiteSession
 from provisioning.existing.weak_points import explain_weak_control_plane
 
@@ -76,7 +79,7 @@ def choose_cutoff(site: OwnSite, machine: SiteMachine) -> FaultKind:
 
 
 def plan_fault(session: SiteSession, drill: Drill, roles: RoleSnapshot, seed: int) -> Sequence[PlannedFault]:
-    """What a drill does to which machines; raises NotTested if that is impossible or not permitted."""
+    """What a drill does to which machines; raises NotTested if that is impossible, unsafe or not permitted."""
     try:
         (fault,) = select_targets(drill, roles, seed)
     except TargetUnavailable as error:
@@ -92,7 +95,20 @@ def plan_fault(session: SiteSession, drill: Drill, roles: RoleSnapshot, seed: in
             raise NotTested(f"{fault.kind.name} of {machine.name}: {reason}")
     if (down := count_machines_down([fault])) > session.site.chaos.machines_down_max:
         raise NotTested(f"it takes down {down} at once; to allow it, in [chaos]: machines_down_max = {down}")
+    Gate(session).check_fault(fault)
     return [fault]
+
+
+def describe_fault(session: SiteSession, faults: Sequence[PlannedFault]) -> list[str]:
+    """The plan, with the other applications on its machines; raises ClusterUnreadable."""
+    machines = {machine.name for fault in faults for machine in fault.machines}
+    own = {name for part in session.facts.parts for name in (part.name, remove_kind(part.name))}
+    groups = ClusterObjects(session.reader).groups.items()
+    hit = {remove_kind(owner) for owner, pods in groups if machines & {*list_nodes(pods)}}
+    lines = describe_plan(session.site, [faults])
+    if others := sorted(name for name in hit - own if not name.startswith("kube-system/")):
+        lines.append(f"It also hits {', '.join(others)}. Have a backup of their data.")
+    return lines + [f"Not examined: {risk.text}." for risk in session.facts.risks if risk.danger is Danger.UNSEEN]
 
 
 def _substitute(site: OwnSite, kind: FaultKind, machine: SiteMachine) -> FaultKind:
@@ -144,16 +160,12 @@ def _remove_keyword(line: str) -> str:
 def explain_untested_store(session: SiteSession, item_type: str) -> str:
     """Why the drills of all machines may miss what stores each `post` or `upload`; empty if they hit it."""
     site, facts = session.site, session.facts
-    store = facts.database if item_type == "post" and facts.database else facts.workload
-    hosts = [volume.server for volume in store.volumes if not volume.server.endswith(".cluster.local")]
-    if item_type == "post" and not facts.database and facts.database_host not in ("localhost", "127.0.0.1"):
-        if not facts.database_host:
-            return "the Pods do not show where the database is; name its host in site.database"
-        hosts = [facts.database_host]
-    elif unknown := next((volume for volume in store.volumes if not (volume.server or volume.is_local)), None):
-        return f"the cluster does not show which machines store the volume {unknown.name}"
-    for host in hosts:
-        if host and host not in site.virtual_addresses and not facts.find_machine(host):
+    if item_type == "upload" and not facts.workload.volumes:
+        return "the site has no volume, so the cluster does not show where its uploads are"
+    for store in facts.list_stores(PartKind.DATABASE if item_type == "post" else PartKind.WORKLOAD):
+        if store.unknown:
+            return store.unknown
+        if (host := store.address) and host not in site.virtual_addresses and not facts.find_machine(host):
             return (
                 f"{host} is none of the machines; add it to other_machines, or if they serve that address: "
                 f'virtual_addresses = ["{host}"]'
@@ -165,18 +177,21 @@ def describe_drills(session: SiteSession) -> Iterator[str]:
     """What drills would do to each machine, and what the file lacks; a paragraph each."""
     site, longest_s = session.site, compute_takeover(session.facts).total_s + MARGIN_S
     names: dict[str, list[str]] = {}
-    for machine in session.facts.machines:
-        try:
-            way = choose_cutoff(site, machine).name
-        except NotTested as error:
-            way = f"not tested ({error})"
-        names.setdefault(way, []).append(machine.name)
+    facts = session.facts
+    risks = select_open([*find_runner(facts.machines), *facts.risks], site.chaos)
+    for machine in facts.machines:
+        names.setdefault(_describe_way(session, machine, risks), []).append(machine.name)
     yield from (f"{way}: {', '.join(machines)}" for way, machines in names.items())
+    if any(risk.danger is Danger.UNSEEN for risk in risks):
+        yield f"one machine a run, as the health of a store was not examined ({FOR_MORE})"
     yield f"drafts and uploads: by {site.site.user}" if site.site.user else f"lost writes are not tested ({NO_USER})"
     for item_type, noun in (("post", "drafts"), ("upload", "uploads")) if site.site.user else ():
         if reason := explain_untested_store(session, item_type):
             yield f"lost {noun} are not tested ({reason})"
-    if site.chaos.stop_after_s < longest_s:
+    waiting = {machine.name: _waits_for(facts, machine.name) for machine in facts.machines}
+    if stuck := [name for name, what in waiting.items() if what == "machine"]:
+        yield f"nothing takes over from {', '.join(stuck)}, however long a drill waits"
+    if site.chaos.stop_after_s < longest_s and ("Pods" in waiting.values() or not stuck):
         yield (
             f"a drill stops without a result when the site is down for {site.chaos.stop_after_s:g} s (to wait for "
             f"Kubernetes, in [chaos]: stop_after_s = {longest_s + MARGIN_S:g})"
@@ -184,5 +199,24 @@ def describe_drills(session: SiteSession) -> Iterator[str]:
     allow = "" if site.chaos.allowed else "chaos.allowed = true and "
     yield (
         f"With {allow}--chaos {site.name}, each machine in turn is down for {HOLD_MIN_S:g} to {longest_s:g} s, until "
-        "the site does without it."
+        "the site does without it. So is everything else on it: have backups."
     )
+
+
+def _describe_way(session: SiteSession, machine: SiteMachine, risks: Sequence[Risk]) -> str:
+    if certain := [one for one in risks if one.danger is not Danger.UNSEEN and one.concerns([machine.name])]:
+        runner = "haproof runs on it; " if certain[0].danger is Danger.RUNNER else ""
+        return f"refused ({runner}{advise_acceptance(certain, session.site.chaos)})"
+    try:
+        return choose_cutoff(session.site, machine).name
+    except NotTested as error:
+        has_ssh = session.facts.distribution != "Talos" or machine.role == OTHER
+        return f"not tested ({error if has_ssh else str(error).replace(' or [ssh]', '')})"
+
+
+def _waits_for(facts: SiteFacts, machine: str) -> Literal["nothing", "Pods", "machine"]:
+    """What visitors wait for when a machine is down. Without the control plane, no Pod moves."""
+    lost = facts.list_lost_parts([machine])
+    if all(part.kind is PartKind.CONTROL_PLANE for part in lost):
+        return "nothing"
+    return "machine" if any(part.is_stuck or part.address for part in lost) else "Pods"

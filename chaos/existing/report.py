@@ -1,9 +1,9 @@
-"""One line for each machine's drill, and the status of a site that haproof did not build."""
+"""What the terminal shows of a site that haproof did not build: its check, its drills and its status."""
 
 import json
 import shlex
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,15 +12,16 @@ from certificate.output.page import RESULTS, VERDICT
 from certificate.output.terminal import WIDTH
 from chaos.cause import Conclusion
 from chaos.cause import SiteState as Answer
+from chaos.existing.gate import select_open
 from chaos.existing.state import SiteState
 from chaos.faults.journal import Journal
 from chaos.record.history import NO_RESPONSE
-from chaos.state import HEALTHY_STATE
+from chaos.state import HEALTHY_STATE, UNFINISHED, is_late
 from common.command import spell
 from common.verdict import Finding, Verdict
-from provisioning.existing.facts import SiteFacts
+from provisioning.existing.facts import Danger, SiteFacts
 from provisioning.existing.session import SiteSession
-from provisioning.existing.weak_points import explain_dependence
+from provisioning.existing.weak_points import describe_site, explain_dependence, list_unexamined, list_weak_points
 
 HEADINGS = ("machine", "down by", "visitors", "lost writes", "result")
 
@@ -29,6 +30,18 @@ def wrap(text: str, indent: str, hanging: str = "") -> str:
     """Wrap text for a terminal; names and commands stay whole, so that they can be copied."""
     wrapper = textwrap.TextWrapper(WIDTH, indent, indent + hanging, break_long_words=False, break_on_hyphens=False)
     return wrapper.fill(text)
+
+
+def format_check(facts: SiteFacts, problems: Sequence[tuple[str, str]]) -> Iterator[str]:
+    """The weak points, the parts, and what was not examined. `problems` of this run come first, each with its label."""
+    points = list_weak_points(facts).values()
+    yield from (wrap(f"{label}: {text}", "", "  ") for label, text in problems if text not in points)
+    yield from (wrap(f"weak point: {text}", "", "  ") for text in points)
+    yield "" if points else "Weak points: none found.\n"
+    yield from (wrap(f"{name:<16}{text}", "", " " * 16) for name, text in describe_site(facts))
+    if unexamined := list_unexamined(facts):
+        yield "\nNot examined:"
+        yield from (wrap(f"- {text}", "", "  ") for text in unexamined)
 
 
 def add_weak_point(reason: str, facts: SiteFacts, machine: str) -> str:
@@ -66,7 +79,13 @@ def _describe_result(name: str, result: Path | Finding, facts: SiteFacts) -> tup
 def diagnose_site(session: SiteSession, env: str, timeout_s: float) -> tuple[Conclusion, Mapping[str, str]]:
     """Whether the site works, and the state of each part. `env` is as on the command line."""
     states = SiteState(replace(session, limit_s=timeout_s - 0.5)).states(timeout_s)
-    wrong = [f"{name}: {state}" for name, state in states.items() if state != HEALTHY_STATE and name != "site"]
+    others = {name: state for name, state in states.items() if state != HEALTHY_STATE and name != "site"}
+    wrong = [f"{name}: {state}" for name, state in others.items() if not is_late(state)]
+    degraded = [
+        one.text for one in select_open(session.facts.risks, session.site.chaos) if one.danger is Danger.DEGRADED
+    ]
+    if degraded and not others:
+        wrong, states = degraded, {**states, "stores": "; ".join(degraded)}
     commands: list[str] = []
     if Journal(session.state.journal_file).list_pending():
         holder = session.state.holder()
@@ -76,10 +95,16 @@ def diagnose_site(session: SiteSession, env: str, timeout_s: float) -> tuple[Con
         context = ["--context", session.site.context] if session.site.context else []
         kubectl = shlex.join(["kubectl", "--kubeconfig", str(session.site.kubeconfig_file), *context])
         commands += [] if states["nodes"].startswith(NO_RESPONSE) else [f"{kubectl} get nodes,pods -A -o wide"]
+    if states["site"].startswith(UNFINISHED):
+        return Conclusion(
+            Answer.UNKNOWN, "The visit of the site did not finish.", tuple(commands), tuple(wrong)
+        ), states
     if states["site"] != HEALTHY_STATE:
         return Conclusion(Answer.DOWN, f"The site is down: {states['site']}.", tuple(commands), tuple(wrong)), states
     if wrong:
         return Conclusion(Answer.REDUCED, f"The site works, but {wrong[0]}.", tuple(commands), tuple(wrong)), states
+    if others:
+        return Conclusion(Answer.REDUCED, f"The site works; these checks did not finish: {', '.join(others)}."), states
     return Conclusion(Answer.HEALTHY, "The site is healthy."), states
 
 

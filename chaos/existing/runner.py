@@ -8,27 +8,31 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from certificate.output.evidence import Evidence
+from certificate.output.redaction import Redactor
 from chaos.drills import BudgetContext
 from chaos.evaluation.outages import explain_unsteady
 from chaos.existing import drills
+from chaos.existing.gate import FaultRefused, Gate
 from chaos.existing.ledger import SiteData
 from chaos.existing.state import SiteState, visit
 from chaos.faults.selection import RoleSnapshot
 from chaos.limits import read_promised_limits
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record import services
-from chaos.record.history import StoredItem
 from chaos.record.logs import Events
+from chaos.record.history import EventWriter, StoredItem
 from chaos.record.probe import AnyProbe, ClusterProbe, ProbePlan, UrlProbe
 from chaos.record.workload import AnyWriter, PostWriter, UploadWriter, WritePlan, write_item
-from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillRun, WrittenData
-from chaos.state import UNREACHABLE_ERRORS
+from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillRun, TargetFailed, WrittenData
+from chaos.state import HEALTHY_STATE, UNREACHABLE_ERRORS
 from chaos.timers import EDITOR_TIMEOUT_S, Timers
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from provisioning.existing.session import SiteSession
 
 READ_TIMEOUT_S = 60.0  # for reading the drill's writes at its end
+REBUILD_TIMEOUT_S, REBUILD_INTERVAL_S = 900.0, 5.0  # for stores to have all copies again; chaos.settle_s may be longer
 
 
 def plan_site_probes(session: SiteSession) -> ProbePlan:
@@ -84,6 +88,74 @@ class SiteDrillRun(DrillRun):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._target = SiteState(self.session)
+        self._gate = Gate(self.session)
+        self._refusal: FaultRefused | None = None
+
+    def run(self) -> None:
+        """As any drill; raises FaultRefused also if the site became unsafe while the probes started."""
+        super().run()
+        if self._refusal:
+            Evidence(self.folder).redact(Redactor.of(self.session.site))
+            raise self._refusal
+
+    def _prepare_target(self) -> tuple[RoleSnapshot, Timers]:
+        if self._journal.list_pending():
+            self._gate.note_fault(())
+        try:
+            prepared = super()._prepare_target()
+        except DrillNotStarted:
+            if [part for part, state in self._target.states().items() if state != HEALTHY_STATE] == ["workloads"]:
+                self._gate.check(())  # names the store, and the line that accepts it
+            raise
+        if not (wait_s := self._gate.compute_wait_s()):
+            return prepared
+        self.say(f"waiting {wait_s:.0f} s after the last fault (chaos.settle_s)")
+        with suppress(DeadlineExceeded):  # the wall clock was set back
+            poll("chaos.settle_s", lambda: not self._gate.compute_wait_s(), timeout_s=wait_s)
+        return super()._prepare_target()
+
+    def _describe(self, rounds: Sequence[Sequence[PlannedFault]]) -> Sequence[str]:
+        return drills.describe_fault(self.session, rounds[0])
+
+    def _inject(self, event_writer: EventWriter, fault: PlannedFault) -> float | None:
+        """Minutes may have passed since the plan."""
+        try:
+            self._gate.check_fault(fault)
+        except FaultRefused as refusal:
+            self._refusal = refusal
+            raise
+        self._gate.note_fault([machine.name for machine in fault.machines])
+        checked_s = time.monotonic()
+        return super()._inject(event_writer, fault) or checked_s
+
+    def _heal(self, event_writer: EventWriter) -> None:
+        super()._heal(event_writer)
+        if self._first_fault_at_s and not self._refusal:
+            with suppress(OSError):  # the start of the fault is noted already
+                self._gate.note_fault(())
+
+    def _await_healthy(self) -> None:
+        """Stores rebuild their copies while all Pods are ready. One that cannot be read leaves no result."""
+        super()._await_healthy()
+        timeout_s, last_reason = max(REBUILD_TIMEOUT_S, self.session.site.chaos.settle_s or 0), ""
+
+        def is_rebuilt() -> bool:
+            nonlocal last_reason
+            self._monitor.wait()
+            try:
+                reason = self._gate.explain_degraded()
+            except FaultRefused as refusal:
+                reason = refusal.reason
+            if reason and reason != last_reason:
+                self.say(f"waiting up to {timeout_s:g} s: {reason}")
+            last_reason = reason
+            return not reason
+
+        try:
+            poll("healthy stores", is_rebuilt, timeout_s=timeout_s, interval_s=REBUILD_INTERVAL_S)
+        except DeadlineExceeded as error:
+            if reason := self._gate.explain_degraded():
+                raise TargetFailed(f"expected healthy stores within {timeout_s:g} s, but {reason}") from error
 
     def _plan(self, roles: RoleSnapshot, timers: Timers) -> Sequence[Sequence[PlannedFault]]:
         faults = drills.plan_fault(self.session, self.drill, roles, self.seed)

@@ -5,17 +5,13 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from urllib.parse import urldefrag, urljoin, urlsplit
 
-from requests.utils import requote_uri
-
+from chaos.existing.front_page import connect_visitor, visit
 from chaos.faults.cutoff import is_up
 from chaos.faults.selection import RoleSnapshot
 from chaos.state import (
     DOWN_PREFIX,
     HEALTHY_STATE,
-    NO_TABLES,
-    REDIRECTS_MAX,
     VISIT_TIMEOUT_S,
     TargetState,
     find_stale_endpoints,
@@ -24,41 +20,15 @@ from chaos.state import (
 )
 from chaos.timers import Timers
 from common import background
-from common.page import explain_incomplete_page
-from environments.site import OTHER, Site, SiteMachine
+from environments.site import OTHER, SiteMachine
 from provisioning.clients.kubeconfig import ClusterReader, Item
-from provisioning.clients.wordpress import INSTALLER, WordPressClient
-from provisioning.existing.discovery import is_alive, is_ready, list_unready, read_workloads, select_pods
+from provisioning.existing.facts import Danger
+from provisioning.existing.objects import is_alive, is_ready, list_unready, read_workloads, remove_kind, select_pods
 from provisioning.existing.session import SiteSession
 
+__all__ = ["SiteState", "connect_visitor", "visit"]  # the last two were released in this module
+
 ATTEMPTS = 3  # to reach a machine before it counts as down
-
-
-def connect_visitor(site: Site, url: str) -> WordPressClient:
-    """A client without a login that trusts the site's CA."""
-    client = WordPressClient(url)
-    client.session.verify = site.ca or True
-    client.session.headers["User-Agent"] = "haproof"
-    return client
-
-
-def visit(site: Site, timeout_s: float = VISIT_TIMEOUT_S) -> tuple[str, str]:
-    """The path of the front page or of `probe`, after redirects, and its state; raises OSError."""
-    visitor, path = connect_visitor(site, site.origin), urlsplit(site.base).path + (site.probe or "/")
-    for _ in range(REDIRECTS_MAX):
-        reply = visitor.request("GET", path, timeout_s=timeout_s)
-        if not reply.is_redirect:
-            is_enough = site.probe and reply.status_code == 200
-            return path, (
-                "" if is_enough else explain_incomplete_page(reply.status_code, reply.content)
-            ) or HEALTHY_STATE
-        url = requote_uri(urldefrag(urljoin(f"{site.origin}{path}", reply.headers["Location"])).url)
-        if INSTALLER in url:
-            return path, NO_TABLES
-        if not url.startswith(f"{site.origin}/"):
-            return path, f"it redirects to {url.partition('?')[0]}; correct site.url"
-        path = url.removeprefix(site.origin)
-    return path, f"endless redirects, to {path}"
 
 
 @dataclass(frozen=True)
@@ -152,15 +122,21 @@ class SiteState(TargetState):
         return _join(find_stale_endpoints(slices, pods), "lead to no Pod: ")
 
     def _list_workloads(self, unready: Mapping[str, str]) -> str:
-        """Any may be the site's storage or ingress. Excused is only what was broken before, in another namespace."""
+        """Any may be the site's storage or ingress. Excused is what the file accepts.
+
+        So is what was broken before, in another namespace, if it stores nothing.
+        """
         facts = self.session.facts
         names = (facts.workload.name, facts.database.name if facts.database else "", "kube-system")
         vital = {name.partition("/")[0] for name in names}
         excused = {facts.workload.name, *(name for name in facts.unready if name.partition("/")[0] not in vital)}
+        keys = {name: f"{Danger.DEGRADED}:{remove_kind(name)}" for name in unready if name != facts.workload.name}
+        excused -= {name for name, key in keys.items() if key in {risk.key for risk in facts.risks}}
+        excused |= {name for name, key in keys.items() if key in self.session.site.chaos.accepted_risks}
         return _join([f"{name} {state}" for name, state in unready.items() if name not in excused])
 
     def _site(self) -> str:
-        return visit(self.session.site.site, self.session.limit_s or VISIT_TIMEOUT_S)[1]
+        return visit(self.session.site.site, min(self.session.limit_s or VISIT_TIMEOUT_S, VISIT_TIMEOUT_S))[1]
 
 
 def _join(problems: list[str], prefix: str = "") -> str:

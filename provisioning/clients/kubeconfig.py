@@ -1,6 +1,7 @@
 """Reads a cluster with the owner's kubeconfig, whatever its kind of login. It sends no other request than GET."""
 
 import json
+import re
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -13,6 +14,12 @@ from kubernetes.client.exceptions import ApiException
 
 Item = dict[str, Any]  # an object of the API, as JSON
 SYSTEM_NAMESPACE = "/api/v1/namespaces/kube-system"
+NO_FILE = "File does not exist: "  # the library's words
+RIGHTS = (
+    "to get the namespace kube-system, and in all namespaces to list nodes, pods, services, deployments, statefulsets "
+    "and daemonsets; for a full check also to get and list persistentvolumeclaims, persistentvolumes, configmaps, "
+    "endpointslices, ingresses and ingressclasses, and the objects of gateways, Longhorn, Rook and database operators"
+)
 PARSE_ERRORS = (config.ConfigException, yaml.YAMLError, LookupError, TypeError, ValueError, AttributeError)
 
 
@@ -42,12 +49,37 @@ class ClusterReader:
                 str(self.kubeconfig), self.context, settings, persist_config=False, temp_file_path=str(self.folder)
             )
         except OSError as error:
-            raise ClusterUnreadable(f"{self.kubeconfig} cannot be read ({error.strerror})") from None
-        except PARSE_ERRORS:  # their messages may quote a key
+            raise ClusterUnreadable(f"{error.filename or self.kubeconfig} cannot be read ({error.strerror})") from None
+        except PARSE_ERRORS as error:  # their messages may quote a key
+            if str(error).startswith(NO_FILE):
+                raise ClusterUnreadable(f"it names {str(error).removeprefix(NO_FILE)}, which does not exist") from None
             wanted = f"the context {self.context}" if self.context else "a current context"
-            raise ClusterUnreadable(f"{self.kubeconfig} is not a kubeconfig with {wanted}") from None
+            message = f"{self.kubeconfig} is not a kubeconfig with {wanted}{self._offer_contexts()}"
+            raise ClusterUnreadable(message) from None
+        if not (settings.api_key or settings.cert_file) and (command := self._find_login_command()):
+            raise ClusterUnreadable(f"it logs in with the command {command}, which is not installed or has failed")
         settings.retries = False
         return client.ApiClient(settings)
+
+    def _read_entries(self, kind: str) -> tuple[dict[str, Item], str]:
+        """The file's entries of a kind, such as `user`, by their names; and the context in use."""
+        try:
+            file = yaml.safe_load(self.kubeconfig.read_bytes())
+            entries = {str(one["name"]): dict(one[kind]) for one in file[f"{kind}s"]}
+        except (OSError, *PARSE_ERRORS):
+            return {}, ""
+        return entries, self.context or str(file.get("current-context"))
+
+    def _offer_contexts(self) -> str:
+        contexts, used = self._read_entries("context")
+        names = ", ".join(f"{name} (in use)" if name == used else name for name in contexts)
+        return f"; `context` selects one of: {names}" if contexts.keys() - {used} else ""
+
+    def _find_login_command(self) -> str:
+        """The library only logs the failure of such a command, and goes on without a login."""
+        contexts, used = self._read_entries("context")
+        user = self._read_entries("user")[0].get(contexts.get(used, {}).get("user", ""), {})
+        return str(user["exec"].get("command", "")) if isinstance(user.get("exec"), dict) else ""
 
     @property
     def server(self) -> str:
@@ -57,7 +89,7 @@ class ClusterReader:
     def read(self, path: str) -> Item:
         """The object at a path of the API; raises ClusterUnreadable."""
         api = self._api
-        headers = {login["key"]: login["value"] for login in api.configuration.auth_settings().values()}
+        headers = {login["key"]: login["value"].strip() for login in api.configuration.auth_settings().values()}
         try:
             reply = api.rest_client.pool_manager.request(
                 "GET", f"{self.server.rstrip('/')}{path}", headers=headers, timeout=self.timeout_s, retries=False
@@ -65,10 +97,13 @@ class ClusterReader:
             if reply.status == 200:
                 return dict(json.loads(reply.data))
         except (urllib3.exceptions.HTTPError, ApiException, OSError) as error:
-            raise ClusterUnreadable(f"the API at {self.server} does not answer ({type(error).__name__})") from error
+            problem = f"does not answer ({type(error).__name__})"
+            if failed := re.search(r"certificate verify failed: ([\w -]*\w)", str(error)):
+                problem = f"has a certificate that is not trusted ({failed[1]}); see certificate-authority"
+            raise ClusterUnreadable(f"the API at {self.server} {problem}{self._offer_contexts()}") from error
         except (ValueError, TypeError) as error:
             raise ClusterUnreadable(f"{self.server} is not the API of Kubernetes") from error
-        advice = {401: "; its login is not valid", 403: "; its user needs the right to get and list that"}
+        advice = {401: "; its login is not valid", 403: f"; its user needs the right {RIGHTS}"}
         message = f"the API at {self.server} answers GET {path} with {reply.status}{advice.get(reply.status, '')}"
         raise ClusterUnreadable(message, reply.status)
 

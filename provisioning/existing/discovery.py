@@ -1,8 +1,7 @@
 """Asks a cluster what a site consists of, and Proxmox VE which VM each machine is."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 from urllib.parse import urlsplit
@@ -13,11 +12,43 @@ from environments.roles import Role
 from environments.site import OTHER, OwnSite, SiteMachine
 from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, Item
 from provisioning.clients.proxmox import ProxmoxClient, Vm
-from provisioning.existing.facts import Pods, SiteFacts, Volume
+from provisioning.existing.database import LOOPBACK, add_database, read_database_host
+from provisioning.existing.entrance import Entrance
+from provisioning.existing.facts import Part, PartKind, Pods, SiteFacts
+from provisioning.existing.objects import (
+    CONTROL_PLANE_LABELS,
+    WORKLOAD_KINDS,
+    ClusterObjects,
+    count_wanted,
+    get_labels,
+    is_alive,
+    is_ready,
+    list_addresses,
+    list_nodes,
+    list_unready,
+    read_workloads,
+    remove_port,
+    select_pods,
+)
+from provisioning.existing.parts import PartCollector
+from provisioning.existing.products import etcd
+from provisioning.existing.products.programs import DATABASE_VARIABLES, WORDPRESS, recognise, runs
+from provisioning.existing.risks import list_risks
 
-CONTROL_PLANE_LABELS = {f"node-role.kubernetes.io/{role}" for role in ("control-plane", "master", "etcd")}
-DATABASE_VARIABLES = ("WORDPRESS_DB_HOST", "WORDPRESS_DATABASE_HOST", "MARIADB_HOST")  # the last two are Bitnami's
-WORKLOAD_KINDS = ("deployment", "statefulset", "daemonset")
+# With the names that were released in this module, and are defined in others.
+__all__ = [
+    "DATABASE_VARIABLES",
+    "WORKLOAD_KINDS",
+    "SiteUnclear",
+    "count_wanted",
+    "discover",
+    "is_alive",
+    "is_ready",
+    "list_unready",
+    "read_workloads",
+    "select_pods",
+]
+
 SMBIOS_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 KUBELET_PORT = 10250
 TOLERATION_S = 300.0  # of the admission controller DefaultTolerationSeconds
@@ -34,111 +65,87 @@ class SiteUnclear(Exception):
 
 def discover(site: OwnSite, cluster: ClusterReader, hypervisor: ProxmoxClient | None) -> SiteFacts:
     """Read the site; raises SiteUnclear, ClusterUnreadable and HypervisorError."""
-    identity = cluster.read(SYSTEM_NAMESPACE)["metadata"]["uid"]
-    with ThreadPoolExecutor() as pool:
-        nodes, pods, services = pool.map(cluster.list_all, ("nodes", "pods", "services"))
-    pods, workloads = [pod for pod in pods if is_alive(pod)], read_workloads(cluster)
+    identity, objects = cluster.read(SYSTEM_NAMESPACE)["metadata"]["uid"], ClusterObjects(cluster)
+    nodes, workloads = objects.nodes, objects.workloads
     name = _choose_workload(site, workloads)
-    namespace, spec = name.partition("/")[0], workloads[name]["spec"]["template"]["spec"]
-    container = next(filter(_is_wordpress, spec["containers"]), spec["containers"][0])
-    host = site.site.database or _read_database_host(cluster, namespace, container)
-    replicas = select_pods(name, pods)
+    spec = workloads[name]["spec"]["template"]["spec"]
+    container = next((one for one in spec["containers"] if recognise(one) is WORDPRESS), spec["containers"][0])
     machines = _list_machines(site, nodes)
     if hypervisor:
         uuids = {node["metadata"]["name"]: node["status"]["nodeInfo"].get("systemUUID", "") for node in nodes}
         machines = _match_vms(site, machines, uuids, hypervisor)
+    host = remove_port(site.site.database or "") or read_database_host(objects, name.partition("/")[0], container)
+    collector = PartCollector(objects)
+    workload = collector.add_pods(PartKind.WORKLOAD, name, objects.groups.get(name, []))
+    dns_pods = objects.select({"k8s-app": "kube-dns"}) or objects.select({"k8s-app": "coredns"})
+    dns = collector.add_pods(PartKind.DNS, "CoreDNS", dns_pods)
+    collector.link(workload, dns)
+    if host or not site.site.probe:
+        collector.link(workload, add_database(collector, host, workload))
+    Entrance(collector, workload, urlsplit(site.site.base).hostname or "").add_parts()
+    _add_control_plane(collector, machines)
+    _note_other_services(collector, name, container)
+    parts = sorted(collector.parts.values(), key=lambda part: list(PartKind).index(part.kind))
     info, api_host = nodes[0]["status"]["nodeInfo"], urlsplit(cluster.server).hostname
-    dns = [pod for pod in pods if _get_labels(pod).get("k8s-app") == "kube-dns"]
-    return SiteFacts(
+    facts = SiteFacts(
         identity=identity,
         distribution=next((one for one in ("k3s", "rke2", "Talos") if one in _describe_system(info)), "Kubernetes"),
         version=info["kubeletVersion"].removeprefix("v").partition("+")[0],
-        api_node=next((node["metadata"]["name"] for node in nodes if api_host in _list_addresses(node)), ""),
+        api_node=next((node["metadata"]["name"] for node in nodes if api_host in list_addresses(node)), ""),
+        api_is_local=api_host in LOOPBACK,
         machines=tuple(machines),
-        workload=_describe_pods(cluster, name, replicas),
+        workload=workload.pods,
         replicas=count_wanted(workloads[name]),
         image=container["image"],
         database_host=host,
-        database=_find_database(cluster, host, namespace, services, pods),
-        dns=Pods(name="CoreDNS", nodes=tuple(pod["spec"]["nodeName"] for pod in dns)),
-        node_grace_s=_read_node_grace_s(nodes, pods),
+        database=next((part.pods for part in parts if part.kind is PartKind.DATABASE and part.nodes), None),
+        dns=dns.pods,
+        node_grace_s=_read_node_grace_s(nodes, objects.pods),
         toleration_s=_read_toleration_s(spec),
         unready=tuple(list_unready(workloads)),
         hypervisor_node=hypervisor.description.node if hypervisor else "",
+        cordoned=tuple(node["metadata"]["name"] for node in nodes if node.get("spec", {}).get("unschedulable")),
+        parts=tuple(parts),
+        unexamined=tuple(collector.unexamined),
     )
+    return facts.model_copy(update={"risks": list_risks(objects, site, facts), "unread": (*objects.unread.items(),)})
 
 
-def read_workloads(cluster: ClusterReader) -> dict[str, Item]:
-    """All workloads by `NAMESPACE/KIND/NAME`; raises ClusterUnreadable."""
-    return {
-        f"{item['metadata']['namespace']}/{kind}/{item['metadata']['name']}": item
-        for kind in WORKLOAD_KINDS
-        for item in cluster.list_all(f"{kind}s")
-    }
+def _note_other_services(collector: PartCollector, workload: str, container: Item) -> None:
+    """Such as an object cache; only its plugin decides whether the site works without it."""
+    for variable in container.get("env", []):
+        if variable["name"].endswith("_HOST") and variable["name"] not in (*DATABASE_VARIABLES, "DB_HOST"):
+            name, pods = collector.objects.resolve(remove_port(variable.get("value", "")), workload.partition("/")[0])
+            if pods:
+                collector.unexamined.append(f"whether the site needs {name}: {Pods(name=name, nodes=list_nodes(pods))}")
 
 
-def count_wanted(workload: Item) -> int:
-    """How many Pods a workload should have."""
-    return int(workload.get("status", {}).get("desiredNumberScheduled", workload["spec"].get("replicas", 0)))
-
-
-def list_unready(workloads: Mapping[str, Item]) -> dict[str, str]:
-    """The workloads that lack ready Pods, each with `1 of 3`."""
-    unready = {}
-    for name, workload in workloads.items():
-        status = workload.get("status", {})
-        if (ready := status.get("readyReplicas", status.get("numberReady", 0))) < count_wanted(workload):
-            unready[name] = f"{ready} of {count_wanted(workload)}"
-    return unready
-
-
-def is_ready(node: Item) -> bool:
-    """Whether a node is Ready."""
-    return any((one["type"], one["status"]) == ("Ready", "True") for one in node["status"].get("conditions", []))
-
-
-def is_alive(pod: Item) -> bool:
-    """Whether a Pod has a node, and has neither ended nor been deleted."""
-    has_ended = pod["metadata"].get("deletionTimestamp") or pod["status"].get("phase") in ("Succeeded", "Failed")
-    return bool(pod["spec"].get("nodeName")) and not has_ended
-
-
-def select_pods(workload: str, pods: Iterable[Item]) -> list[Item]:
-    """The Pods that a workload owns. A selector may also match those of a database in the same release."""
-    namespace, kind, name = workload.split("/")
-
-    def is_owned(pod: Item) -> bool:
-        replica_set = ("ReplicaSet", f"{name}-{_get_labels(pod).get('pod-template-hash')}")
-        owners = [(owner["kind"], owner["name"]) for owner in pod["metadata"].get("ownerReferences", [])]
-        return (replica_set if kind == "deployment" else ("StatefulSet", name)) in owners
-
-    return [pod for pod in pods if pod["metadata"]["namespace"] == namespace and is_owned(pod)]
-
-
-def _get_labels(item: Item) -> Mapping[str, str]:
-    return item["metadata"].get("labels") or {}
+def _add_control_plane(collector: PartCollector, machines: Sequence[SiteMachine]) -> None:
+    """Where etcd is not visible, each control-plane node is taken to run a member."""
+    nodes = tuple(machine.name for machine in machines if machine.role == Role.CONTROL_PLANE)
+    members = etcd.list_members(collector.objects)
+    if len(nodes) > 1 and not members:
+        collector.unexamined.append("the members of etcd: a node that is Ready counts as a healthy one")
+    roles = CONTROL_PLANE_LABELS - {etcd.ROLE}
+    servers = tuple(node["metadata"]["name"] for node in collector.objects.nodes if roles & {*get_labels(node)})
+    api = Part(kind=PartKind.CONTROL_PLANE, name="the API", nodes=servers, member="server", is_stuck=True)
+    store = {"name": "etcd", "nodes": members or nodes, "member": "member", "needs_majority": True}
+    if nodes:
+        collector.link(api, collector.add(api.model_copy(update=store)))
 
 
 def _describe_system(info: Item) -> str:
     return f"{info['kubeletVersion']} {info.get('osImage')}"
 
 
-def _list_addresses(node: Item) -> list[str]:
-    return [node["metadata"]["name"], *(entry["address"] for entry in node["status"].get("addresses", []))]
-
-
-def _is_wordpress(container: Item) -> bool:
-    return bool(re.split("[:@]", container["image"].partition("@")[0].rpartition("/")[2])[0] == "wordpress")
-
-
 def _choose_workload(site: OwnSite, workloads: Mapping[str, Item]) -> str:
     running = [name for name, item in workloads.items() if "/daemonset/" not in name and count_wanted(item)]
-    found = [n for n in running if any(map(_is_wordpress, workloads[n]["spec"]["template"]["spec"]["containers"]))]
+    found = [name for name in running if runs(workloads[name]["spec"]["template"], WORDPRESS)]
     if site.site.workload and site.site.workload in workloads:
         return site.site.workload
     if len(found) == 1 and not site.site.workload:
         return found[0]
-    problem = f"{len(found) or 'no'} workloads have an image called wordpress"
+    problem = f"{len(found) or 'no'} workloads have an image called wordpress, or WORDPRESS_DB_HOST"
     if site.site.workload:
         problem = f"the cluster has no {site.site.workload}"
     choices = found or sorted(running, key=lambda name: name.startswith("kube-"))
@@ -153,7 +160,7 @@ def _list_machines(site: OwnSite, nodes: Sequence[Item]) -> list[SiteMachine]:
         internal = [entry["address"] for entry in status.get("addresses", []) if entry["type"] == "InternalIP"]
         if not (address := next((one for one in internal if ":" not in one), None)):
             raise SiteUnclear("kubeconfig", f"the node {name} has no internal IPv4 address; haproof needs one")
-        role = Role.CONTROL_PLANE if CONTROL_PLANE_LABELS & {*_get_labels(node)} else Role.WORKER
+        role = Role.CONTROL_PLANE if CONTROL_PLANE_LABELS & {*get_labels(node)} else Role.WORKER
         port = status.get("daemonEndpoints", {}).get("kubeletEndpoint", {}).get("Port") or KUBELET_PORT
         machines.append(SiteMachine(name=name, role=role, addresses={"node": IPv4Address(address)}, port=port))
     if not machines:
@@ -170,7 +177,8 @@ def _match_vms(
     site: OwnSite, machines: Sequence[SiteMachine], uuids: Mapping[str, str], hypervisor: ProxmoxClient
 ) -> list[SiteMachine]:
     """A machine is the VM with its SMBIOS UUID; without a UUID, the one with its name. Only VMs with the tag count."""
-    vms = [vm for vm in hypervisor.vms().values() if not vm.template and not vm.container_on_node]
+    guests = [vm for vm in hypervisor.vms().values() if not vm.template]
+    vms = [vm for vm in guests if not vm.container_on_node]
     tagged = [vm for vm in vms if site.tag in vm.tags]
     smbios = {vm: str(hypervisor.config(vm.vmid).get("smbios1", "")).lower() for vm in tagged if vm.on_node}
 
@@ -180,7 +188,8 @@ def _match_vms(
         # Without SMBIOS, the kubelet reports /etc/machine-id, which has no hyphens. Old firmware swaps bytes.
         forms = {uuid, str(UUID(bytes_le=UUID(uuid).bytes))} if is_unique and SMBIOS_UUID.fullmatch(uuid) else set()
         by_uuid = [vm for vm, text in smbios.items() if any(f"uuid={form}" in text.split(",") for form in forms)]
-        named = [vm for vm in vms if vm.name.lower() in (machine.name, machine.name.partition(".")[0])]
+        namesakes = [vm for vm in guests if vm.name.lower() in (machine.name, machine.name.partition(".")[0])]
+        named = [vm for vm in namesakes if vm in vms]
         found = by_uuid or [vm for vm in named if vm in tagged]
         if len(found) == 1 and forms and not by_uuid and "uuid=" in smbios.get(found[0], ""):
             reason = f"VM {found[0].vmid} has its name, but not its UUID; give the tag {site.tag} to the VM with {uuid}"
@@ -188,6 +197,8 @@ def _match_vms(
         if len(found) == 1:
             return machine.model_copy(update={"vmid": found[0].vmid, "host": found[0].host})
         candidates = found or named
+        if len(namesakes) == 1:  # drills leave it alone, but its host is known
+            machine = machine.model_copy(update={"host": namesakes[0].host})
         return machine.model_copy(update={"no_vm": _explain_no_vm(site.tag, candidates), "is_barred": bool(candidates)})
 
     matched = list(map(match, machines))
@@ -204,81 +215,6 @@ def _explain_no_vm(tag: str, candidates: Sequence[Vm]) -> str:
         return f"no VM with the tag {tag} has its UUID or its name"
     (vm,) = candidates
     return f"VM {vm.vmid} has no tag {tag}; to allow it: qm set {vm.vmid} --tags '{';'.join([*sorted(vm.tags), tag])}'"
-
-
-def _describe_pods(cluster: ClusterReader, name: str, pods: Sequence[Item]) -> Pods:
-    volumes = dict.fromkeys(volume for pod in pods for volume in _list_volumes(cluster, pod))
-    return Pods(name=name, nodes=tuple(pod["spec"]["nodeName"] for pod in pods), volumes=tuple(volumes))
-
-
-def _list_volumes(cluster: ClusterReader, pod: Item) -> Iterator[Volume]:
-    """Those that the Pod can write to, and that outlast it."""
-    mounts = [mount for container in pod["spec"]["containers"] for mount in container.get("volumeMounts", [])]
-    written = {mount["name"] for mount in mounts if not mount.get("readOnly")}
-    for volume in (volume for volume in pod["spec"].get("volumes", []) if volume["name"] in written):
-        name, claim, source = volume["name"], {}, volume
-        if "persistentVolumeClaim" in volume:
-            name, namespace = volume["persistentVolumeClaim"]["claimName"], pod["metadata"]["namespace"]
-            claim = cluster.find(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}").get("spec", {})
-            bound = claim.get("volumeName")
-            source = cluster.find(f"/api/v1/persistentvolumes/{bound}").get("spec", {}) if bound else {}
-        elif not volume.keys() & {"nfs", "hostPath", "cephfs"}:
-            continue
-        terms = source.get("nodeAffinity", {}).get("required", {}).get("nodeSelectorTerms", [])
-        rules = [rule for term in terms for rule in term.get("matchExpressions", [])]
-        is_pinned = len(terms) == 1 and any(
-            rule["key"].endswith(("/hostname", "/nodename", "/node")) and len(rule.get("values", [])) == 1
-            for rule in rules
-        )
-        modes = claim.get("accessModes", [])
-        yield Volume(
-            name=name,
-            access="ReadWriteMany" if "ReadWriteMany" in modes else next(iter(modes), ""),
-            storage_class=claim.get("storageClassName") or "",
-            server=(source.get("nfs") or source.get("csi", {}).get("volumeAttributes", {})).get("server", ""),
-            is_local=is_pinned or bool(source.keys() & {"local", "hostPath"}),
-            is_on_each_node="hostPath" in source and not is_pinned,
-        )
-
-
-def _read_database_host(cluster: ClusterReader, namespace: str, container: Item) -> str:
-    """Without its port; empty if it is in a Secret, which haproof does not read, or in a file."""
-
-    def read_map(reference: Item) -> Item:
-        return cluster.find(f"/api/v1/namespaces/{namespace}/configmaps/{reference['name']}").get("data") or {}
-
-    values: dict[str, str] = {}
-    for source in (source for source in container.get("envFrom", []) if "configMapRef" in source):
-        values |= {source.get("prefix", "") + key: value for key, value in read_map(source["configMapRef"]).items()}
-    for variable in (one for one in container.get("env", []) if one["name"] in DATABASE_VARIABLES):
-        reference = variable.get("valueFrom", {}).get("configMapKeyRef")
-        value = read_map(reference).get(reference["key"], "") if reference else variable.get("value", "")
-        values[variable["name"]] = value
-    host = next(filter(None, map(values.get, DATABASE_VARIABLES)), "")
-    return "" if "$(" in host else host.partition(":")[0].strip().rstrip(".")
-
-
-def _find_database(
-    cluster: ClusterReader, host: str, namespace: str, services: Sequence[Item], pods: Sequence[Item]
-) -> Pods | None:
-    """The Pods behind the Service that `host` names; `POD.SERVICE` names one Pod of a StatefulSet."""
-    short = re.sub(r"\.svc(\..*)?$", "", host)
-    for service in services:
-        name, its_namespace, spec = service["metadata"]["name"], service["metadata"]["namespace"], service["spec"]
-        names = [f"{name}.{its_namespace}", *([name] if its_namespace == namespace else [])]
-        pod_name, _, rest = short.partition(".")
-        is_whole = short in (*names, spec.get("clusterIP") or None)
-        if spec.get("selector") and (is_whole or (rest in names and spec.get("clusterIP") == "None")):
-            behind = [
-                pod
-                for pod in pods
-                if pod["metadata"]["namespace"] == its_namespace
-                and spec["selector"].items() <= _get_labels(pod).items()
-                and (is_whole or pod["metadata"]["name"] == pod_name)
-            ]
-            if is_whole or behind:
-                return _describe_pods(cluster, f"{its_namespace}/{name}", behind)
-    return None
 
 
 def _read_node_grace_s(nodes: Sequence[Item], pods: Sequence[Item]) -> float:

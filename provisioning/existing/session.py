@@ -25,10 +25,14 @@ DISCOVERY_TIMEOUT_S = 15.0  # of each request
 
 @dataclass(frozen=True)
 class SiteSession(Session):
-    """A site with clients for its parts. `cluster`, `ndb`, `database` and `build` are for built targets only."""
+    """A site with clients for its parts. `cluster`, `ndb`, `database` and `build` are for built targets only.
+
+    `drilled` has the machines that faults of this run have hit.
+    """
 
     site: OwnSite = field(kw_only=True)
     facts: SiteFacts = field(kw_only=True)
+    drilled: set[str] = field(default_factory=set, kw_only=True, compare=False)
 
     @classmethod
     def of(cls, site: OwnSite, facts: SiteFacts) -> "SiteSession":

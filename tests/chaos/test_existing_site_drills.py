@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from certificate.record import Record
+from chaos.__main__ import _run_each_machine
 from chaos.drills import BudgetContext, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import write_report
@@ -24,6 +25,7 @@ from chaos.faults.kinds import KINDS, PodFault
 from chaos.own.drills import load_own_drills
 from chaos.own.feature import FeatureInvalid
 from chaos.record.probe import ProbePlan, run_probe
+from chaos.state import HEALTHY_STATE
 from common.poll import poll
 from common.verdict import Finding, NotTested, Verdict
 from nightly.rotation import list_due_drills
@@ -33,7 +35,7 @@ from provisioning.existing.session import SiteSession, open_site
 from steps.drills import DrillRunner
 from steps.own_site import list_site_scenarios
 from tests.support import site_seams
-from tests.support.existing_site import LOCAL, PASSWORD, make_objects, serve_by_https, serve_site
+from tests.support.existing_site import LOCAL, PASSWORD, make_deployment, make_objects, serve_by_https, serve_site
 from tests.support.lab_client import SECRET, TOKEN, LabClient
 
 ALLOWED = "[chaos]\nallowed = true\nprobes_per_second = 5\n"
@@ -113,6 +115,51 @@ def test_site_that_does_without_a_machine_passes_early_and_keeps_nothing(site, p
     assert " 0 of " in table
     assert site.items == {"posts": {}, "media": {}}
     assert pve.runs(102)
+
+
+def set_longhorn(site, robustness):
+    volume = {"metadata": {"name": "pv-1"}, "status": {"state": "attached", "robustness": robustness}}
+    site.objects["/apis/longhorn.io/v1beta2/volumes"] = {"items": [volume]}
+
+
+def test_store_that_degrades_after_the_plan_prevents_the_fault(site, pve, monkeypatch):
+    lines = []
+
+    def degrade(line):
+        lines.append(line)
+        set_longhorn(site, "degraded")
+
+    with pytest.raises(NotTested, match="refused: the Longhorn volume pv-1 is degraded"):
+        run_short_drill(site, site.write_file(pve.tables), monkeypatch, degrade)
+    assert any(line.endswith("steady") for line in lines)
+    assert not any(line.startswith("injected") for line in lines)
+
+
+def test_store_that_does_not_rebuild_fails_the_drill(site, pve, monkeypatch):
+    def degrade(line):
+        if line.startswith("injected"):
+            set_longhorn(site, "degraded")
+
+    monkeypatch.setattr(runner, "REBUILD_TIMEOUT_S", 0)
+    result, _ = run_short_drill(site, site.write_file(pve.tables), monkeypatch, degrade)
+    assert (result.finding.verdict, "pv-1 is degraded" in result.finding.reason) == (Verdict.REFUTED, True)
+
+
+def test_each_machine_ends_with_a_drill_that_did_not_pass(site, capsys):
+    results = iter([(BROKEN, None)])
+    finding = _run_each_machine(open_site(site.write_file()), {"node1": None, "node2": None}, lambda _: next(results))
+    assert (finding, "the drill of node1 did not pass" in capsys.readouterr().out) == (BROKEN, True)
+
+
+def test_node_that_is_down_is_unhealthy_and_so_is_another_store_unless_accepted(site):
+    site.objects["/api/v1/nodes"]["items"][2]["status"]["conditions"] = []
+    for name in ("game", "postgres"):
+        broken = make_deployment("other", name, 1, {"containers": [{"image": name}]}) | {"status": {}}
+        site.objects["/apis/apps/v1/deployments"]["items"].append(broken)
+    states = SiteState(open_site(site.write_file())).states()
+    assert (states["nodes"], states["workloads"]) == ("node3 not Ready", "other/deployment/postgres 0 of 1")
+    accepted = open_site(site.write_file('chaos.accepted_risks = ["degraded:other/postgres"]'))
+    assert SiteState(accepted).states()["workloads"] == HEALTHY_STATE
 
 
 def test_lost_draft_fails_the_drill(site, pve, monkeypatch):

@@ -8,7 +8,16 @@ from environments.load import EnvironmentInvalid
 from provisioning.existing.session import open_site
 from provisioning.existing.weak_points import explain_dependence, list_weak_points
 from provisioning.session import open_session
-from tests.support.existing_site import LOCAL, TOKEN, make_deployment, make_node, make_objects, make_pod, serve_site
+from tests.support.existing_site import (
+    LOCAL,
+    TOKEN,
+    make_deployment,
+    make_node,
+    make_objects,
+    make_pod,
+    serve_by_https,
+    serve_site,
+)
 from tests.support.lab_client import SECRET, LabClient
 from tests.support.lab_client import TOKEN as TOKEN_ID
 
@@ -112,7 +121,8 @@ def test_two_sites_in_a_cluster_need_a_line(site):
         ('site.user = "a"\nsite.application_password = "env:A"', "over HTTPS only"),
         ('site.user = "a"\nsite.password = "a secret"', "never the secret itself"),
         ('site.workload = "press"', "expected NAMESPACE/deployment/NAME"),
-        ('context = "work"', "is not a kubeconfig with the context work"),
+        ('context = "work"', "is not a kubeconfig with the context work; `context` selects one of: home"),
+        ('chaos.accepted_risks = ["all"]', "such as data:blog/db"),
         ('other_machines = { db = "127.0.0.1" }', "has the name or the address of node1"),
         ("[ndb]", "ndb: unknown key"),
     ],
@@ -129,6 +139,34 @@ def test_bad_kubeconfig_is_not_quoted(site, content):
     with pytest.raises(EnvironmentInvalid, match="is not a kubeconfig") as raised:
         open_site(site.write_file())
     assert TOKEN not in str(raised.value)
+
+
+def edit_kubeconfig(site, user, server=None):
+    settings = json.loads((file := site.folder / "kubeconfig").read_text())
+    settings["users"][0]["user"], settings["clusters"][0]["cluster"]["server"] = user, server or site.url
+    file.write_text(json.dumps(settings))
+
+
+@pytest.mark.parametrize(
+    ("user", "error"),
+    [
+        ({"exec": {"apiVersion": "v1", "command": "no-such-login"}}, "no-such-login, which is not installed"),
+        ({"client-certificate": "gone.crt"}, "gone.crt, which does not exist"),
+        ({"tokenFile": "gone.token"}, "gone.token cannot be read"),
+        ({"token": TOKEN}, "certificate that is not trusted"),
+    ],
+)
+def test_mistake_in_the_kubeconfig_names_its_cause(site, user, error):
+    with serve_by_https(site) as (url, _):
+        edit_kubeconfig(site, user, url)
+        with pytest.raises(EnvironmentInvalid, match=error):
+            open_site(site.write_file())
+
+
+def test_token_file_may_end_with_a_newline(site):
+    (site.folder / "token").write_text(f"{TOKEN}\n")
+    edit_kubeconfig(site, {"tokenFile": "token"})
+    assert open_site(site.write_file()).facts.replicas == 2
 
 
 def test_commands_for_built_targets_refuse_the_file(site):

@@ -39,11 +39,19 @@ class HomeSite:
         api = ProxmoxAPI(MIRROR, user="haproof@pve", token_name="haproof", token_value=token, verify_ssl=ca, timeout=60)
         return api.nodes("pve")
 
+    @property
+    def health_command(self):
+        """A shell command that asks Galera and GlusterFS, which Kubernetes cannot see."""
+        return " && ".join(shlex.join(self._build_ssh(node, "sh /root/node.sh check_stores")) for node in NODES)
+
+    def _build_ssh(self, node, command):
+        options = ("BatchMode=yes", "StrictHostKeyChecking=accept-new", f"UserKnownHostsFile={self.folder}/known_hosts")
+        login = ["ssh", "-F", "none", "-i", f"{self.lab}/id_ed25519", *(f"-o{one}" for one in options)]
+        return [*login, f"debian@{NODES[node]}", shlex.join(["sudo", "sh", "-c", command])]
+
     def ssh(self, node, command, stdin=b""):
         """Run a command as root, and return the finished process."""
-        options = ("BatchMode=yes", "StrictHostKeyChecking=accept-new", f"UserKnownHostsFile={self.folder}/known_hosts")
-        login = ["ssh", "-F", "none", "-i", self.lab / "id_ed25519", *(f"-o{one}" for one in options)]
-        words = [*login, f"debian@{NODES[node]}", shlex.join(["sudo", "sh", "-c", command])]
+        words = self._build_ssh(node, command)
         return subprocess.run(words, input=stdin, capture_output=True, timeout=STEP_TIMEOUT_S, check=False)
 
     def check(self, node, command, stdin=b""):

@@ -38,6 +38,7 @@ virtual_addresses = ["{VIRTUAL_ADDRESS}"]
 chaos.allowed = true
 chaos.stop_after_s = 300
 chaos.probes_per_second = 5
+chaos.health_command = "sh health.sh"
 """
 BY_POWER = f"""\
 [hypervisor]
@@ -83,9 +84,12 @@ class Owner:
             output = "".join(self.follow(process))
         return process.returncode, " ".join(output.split())
 
+    def plan(self, node):
+        return self.run("power.toml", "chaos", "run", f"machine-{node}", "--chaos", NAME, "--dry-run")
+
     def await_health(self):
         def is_healthy():
-            return self.run("power.toml", "status")[0] == 0
+            return self.run("power.toml", "status")[0] == 0 and self.plan(FIRST)[0] == 0
 
         poll("a healthy site", is_healthy, timeout_s=RECOVERY_TIMEOUT_S, interval_s=10)
 
@@ -109,6 +113,7 @@ def site():
         site.build()
     for name, text in FILES.items():
         (site.folder / name).write_text(text.format(lab=lab, folder=site.folder))
+    (site.folder / "health.sh").write_text(site.health_command)
     return site
 
 
@@ -127,6 +132,11 @@ def is_connected(site, node):
     return "haproof" not in site.check(node, "nft list tables")
 
 
+def find_holder(site):
+    (holder,) = (node for node in NODES if f" {VIRTUAL_ADDRESS}/" in site.check(node, "ip -4 address"))
+    return holder
+
+
 def count_drill_posts(site):
     return int(site.check(FIRST, "mariadb -Ne \"SELECT COUNT(*) FROM blog.wp_posts WHERE post_title LIKE 'haproof%'\""))
 
@@ -136,6 +146,19 @@ def test_look_names_the_parts(owner):
     assert code == 0
     assert f"control plane {', '.join(NODES)} workload blog/deployment/press: 2 Pods on" in output
     assert f"database {VIRTUAL_ADDRESS}, outside the cluster" in output
+    assert f"the health of the database at {VIRTUAL_ADDRESS}" in output.partition("Not examined:")[2]
+
+
+def test_drill_is_refused_while_a_pod_of_etcd_is_down(owner, site):
+    broken, target = sorted(NODES.keys() - {find_holder(site)})  # the holder's API server needs its own etcd
+    site.check(broken, "mv /etc/kubernetes/manifests/etcd.yaml /root/")
+    try:
+        pod = f"kube-system/etcd-{broken}"
+        poll("the loss of the Pod", lambda: pod in owner.plan(target)[1], timeout_s=RECOVERY_TIMEOUT_S, interval_s=5)
+        code, output = owner.run("power.toml", "chaos", "run", f"machine-{target}", "--chaos", NAME)
+    finally:
+        site.check(broken, "mv /root/etcd.yaml /etc/kubernetes/manifests/")
+    assert (code, f"degraded:{pod}" in output, "injected" in output) == (3, True, False)
 
 
 def test_site_is_certified_by_power_cuts(owner, site):
@@ -148,7 +171,7 @@ def test_site_is_certified_by_power_cuts(owner, site):
 
 
 def test_machine_with_the_virtual_address_is_cut_off_by_network(owner, site):
-    (holder,) = (node for node in NODES if f" {VIRTUAL_ADDRESS}/" in site.check(node, "ip -4 address"))
+    holder = find_holder(site)
     code, output = owner.run("network.toml", "chaos", "run", f"machine-{holder}", "--chaos", NAME)
     assert f"injected network cut of {holder}" in output
     assert code == 0

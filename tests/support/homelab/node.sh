@@ -166,6 +166,20 @@ echo WP_Application_Passwords::create_new_application_password(\$author, ['name'
 END
 }
 
+# Succeeds if Galera has three members, this one is in step, and GlusterFS has nothing to heal.
+check_stores() {
+    status=$(mariadb-admin extended-status)
+    echo "$status" | grep -Eq 'wsrep_cluster_size +\| 3 ' || { echo "Galera lacks a member"; exit 1; }
+    echo "$status" | grep -Eq 'wsrep_local_state_comment +\| Synced' || { echo "Galera is catching up"; exit 1; }
+    [ "$self" = "$first" ] || exit 0
+    for _ in 1 2 3; do  # a file that is being written may be listed for a moment
+        [ "$(gluster volume heal uploads info | grep -c '^Number of entries: 0$')" != 3 ] || exit 0
+        sleep 1
+    done
+    echo "GlusterFS is healing"
+    exit 1
+}
+
 # The variant: one replica, with its uploads on the disk of this machine.
 use_local_volume() {
     install -d -o 33 /srv/local
