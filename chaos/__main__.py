@@ -158,7 +158,7 @@ def _run_on_site(name: str, chaos: str, env: str, seed: int, out: Path, *, verbo
     """Run one drill, or that of each machine, on a site that haproof did not build; returns the exit code."""
     with _report_errors():
         session = open_site(env)
-        if why := explain_denial(session.environment, chaos):
+        if why := explain_denial(session.site, chaos):
             raise DrillNotStarted(why)
         by_machine = {machine.name: drill for machine, drill in create_machine_drills(session.facts).items()}
         drills = {drill.name: drill for drill in (*by_machine.values(), *(own.drill for own in load_own_drills(env)))}

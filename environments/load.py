@@ -197,7 +197,7 @@ def load_site(path: Path) -> OwnSite:
 
 def require_site_files(site: OwnSite, path: Path) -> None:
     """Raise EnvironmentInvalid unless every secret and certificate that `site` refers to can be used."""
-    errors = list(validation.check_secrets(site.as_environment()))
+    errors = list(validation.check_secrets(site))
     for key, file in (("site.ca", site.site.ca), ("hypervisor.ca", site.hypervisor.ca if site.hypervisor else None)):
         try:
             if file:

@@ -172,9 +172,10 @@ class OwnSite(Section):
         return copy
 
     def as_environment(self) -> Environment:
-        """The site for the parts of drills, certificates and nights that read only what both kinds of file have.
+        """The site for a `Session`, whose users in drills read only what both kinds of file have.
 
-        mypy cannot check that they do; the tests with `tests.support.site_seams` walk these parts.
+        mypy cannot check that they do; the tests with `tests.support.site_seams` walk them. Code without a
+        session takes an `environments.target.Target`.
         """
         return cast(Environment, self)
 

@@ -19,6 +19,7 @@ from environments.load import (
 )
 from environments.model import Environment
 from environments.permission import explain_denial
+from environments.site import OwnSite
 from nightly import delivery
 from nightly.memory import Message, NightError, open_memory
 from nightly.metrics import RULES
@@ -130,10 +131,10 @@ def rules() -> None:
     typer.echo(RULES.read_text(), nl=False)
 
 
-def _load(env: str) -> Environment:
+def _load(env: str) -> Environment | OwnSite:
     """Without a look at secrets: if one is missing, the check says so, and a message goes out."""
     path = find_environment(env)
-    return load_site(path).as_environment() if is_own_site(env) else validate_settings(read_settings(path), path)
+    return load_site(path) if is_own_site(env) else validate_settings(read_settings(path), path)
 
 
 @contextmanager

@@ -20,8 +20,8 @@ from chaos.faults.selection import RoleSnapshot
 from chaos.limits import read_promised_limits
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record import services
-from chaos.record.logs import Events
 from chaos.record.history import EventWriter, StoredItem
+from chaos.record.logs import Events
 from chaos.record.probe import AnyProbe, ClusterProbe, ProbePlan, UrlProbe
 from chaos.record.workload import AnyWriter, PostWriter, UploadWriter, WritePlan, write_item
 from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillRun, TargetFailed, WrittenData
