@@ -10,6 +10,7 @@ from fastapi import FastAPI
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from lab.api.responses import REASON_HEADER
+from lab.daemon.web_server import WebServer
 
 
 class _ReasonConnection(h11.Connection):
@@ -53,4 +54,4 @@ def create_server(app: FastAPI, sock: socket.socket, cert: Path, key: Path) -> u
         ssl_keyfile=key,
         timeout_graceful_shutdown=1,  # otherwise idle clients delay the shutdown
     )
-    return uvicorn.Server(config)
+    return WebServer(config)

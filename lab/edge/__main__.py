@@ -14,6 +14,7 @@ import structlog
 import uvicorn
 
 from lab.daemon import certificates
+from lab.daemon.web_server import WebServer
 from lab.edge import HOSTS
 from lab.edge.access import Logins
 from lab.edge.api import MAILBOX, create_api
@@ -53,7 +54,7 @@ async def serve(
     ]
     servers = [
         (
-            uvicorn.Server(
+            WebServer(
                 uvicorn.Config(
                     app,
                     lifespan="off",

@@ -8,6 +8,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any
 from urllib.parse import unquote
 
@@ -22,6 +23,7 @@ PIN_LIFE_S, PIN_ATTEMPTS = 600, 3
 DECODE_ROUNDS = 4  # paths may be percent-encoded several times
 
 
+@lru_cache
 def normalize_path(path: str) -> str:
     """A path as the most lenient server may read it: decoded, slashes and dots resolved, in lower case.
 

@@ -148,6 +148,11 @@ class Stream:
                 self._acknowledge(event)
                 yield event.data
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether nothing more will arrive, so that `body` does not wait for the server."""
+        return not self._client.is_open(self._number)
+
     async def _next(self) -> StreamEvent:
         event = await self.events.get()
         if event is None:

@@ -159,7 +159,8 @@ class Edge:
         path = request.scope["raw_path"].decode("latin-1")  # as the visitor spelled it
         if path == AUTHORIZED:
             return self._authorize(host, request)
-        target = path + (f"?{request.url.query}" if request.url.query else "")
+        query = request.scope["query_string"].decode("latin-1")
+        target = f"{path}?{query}" if query else path
         app = find_application(self._store.all("apps"), host, path)
         if app and (refusal := self._check_access(app, host, target, request)):
             return refusal
@@ -250,7 +251,10 @@ class TunnelResponse(StreamingResponse):
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send it, and close the tunnel's stream, even if the visitor disconnects."""
         try:
-            await super().__call__(scope, receive, send)
+            if self._stream.has_ended:  # it needs no task that waits for a disconnect
+                await self.stream_response(send)
+            else:
+                await super().__call__(scope, receive, send)
         finally:
             self._stream.close()
 
@@ -260,7 +264,8 @@ def remove_connection_headers(headers: Headers) -> Headers:
     listed = {
         word.strip().lower() for name, value in headers if name.lower() == "connection" for word in value.split(",")
     }
-    return [(name, value) for name, value in headers if name.lower() not in HOP_BY_HOP | listed]
+    removed = HOP_BY_HOP | listed
+    return [(name, value) for name, value in headers if name.lower() not in removed]
 
 
 def form(action: str, hidden: dict[str, str], name: str, kind: str, label: str) -> str:

@@ -15,6 +15,7 @@ import uuid
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -50,12 +51,16 @@ def request_headers(method: str, host: str, path: str, headers: Headers) -> Head
 
 def origin_headers(serialized: str) -> Headers:
     """The origin's headers, which cloudflared sends as `name:value;name:value`, in base64 without padding."""
+    return [_decode_header(pair) for pair in serialized.split(";") if pair]
 
+
+@lru_cache
+def _decode_header(pair: str) -> tuple[str, str]:
     def decode(word: str) -> str:
         return base64.b64decode(word + "=" * (-len(word) % 4)).decode("latin-1")
 
-    pairs = (pair.partition(":") for pair in serialized.split(";") if pair)
-    return [(decode(name), decode(value)) for name, _, value in pairs]
+    name, _, value = pair.partition(":")
+    return decode(name), decode(value)
 
 
 @dataclass(eq=False)

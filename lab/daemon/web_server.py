@@ -1,0 +1,36 @@
+"""uvicorn for servers that run beside the guests all the time."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+import uvicorn
+
+TICK_S = 1.0  # renews the header Date
+
+
+class WebServer(uvicorn.Server):
+    """Is woken up when any thread sets `should_exit`; uvicorn's own server checks that ten times a second."""
+
+    _should_exit = False
+    _wake_up: Callable[[], object] | None = None
+
+    @property
+    def should_exit(self) -> bool:
+        """Whether the server was told to stop."""
+        return self._should_exit
+
+    @should_exit.setter
+    def should_exit(self, value: bool) -> None:
+        self._should_exit = value
+        if value and self._wake_up:
+            with suppress(RuntimeError):  # it has stopped, and its event loop is closed
+                self._wake_up()
+
+    async def main_loop(self) -> None:
+        """Wait until the server must stop."""
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        self._wake_up = lambda: loop.call_soon_threadsafe(woken.cancel)
+        while not await self.on_tick(0):
+            await asyncio.wait([woken], timeout=TICK_S)
