@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
@@ -30,6 +31,7 @@ from lab.pve.ha_config import HA_FILE
 # Slow libraries are imported inside functions, so that commands used in scripts start fast.
 PVE_NODE = hosts.NODE
 TASK_TIMEOUT_S = 600.0
+DESIGNS = ("lab", "ha", "cluster")  # the environments that `doctor` checks by default
 ADMIN_CONF = "/etc/kubernetes/admin.conf"
 # `down --delete` removes these from the state directory; the token, keys and certificates stay. It also removes the
 # emulated Cloudflare account: a new target has a new id and could not take over the public host.
@@ -410,9 +412,33 @@ def logs(
         typer.echo(line)
 
 
+def _warn_of_slow_processors(names_or_files: tuple[str, ...]) -> None:
+    from environments import load  # noqa: PLC0415
+    from lab.daemon import capacity  # noqa: PLC0415
+
+    try:
+        environments = [load.load_environment(load.find_environment(name)) for name in names_or_files]
+    except load.EnvironmentInvalid as error:
+        _fail(str(error))
+    processors = capacity.measure_processors()
+    for environment in environments:
+        if environment.hypervisor.provider != "lab":
+            _fail(f'{environment.name} does not run on the lab: its hypervisor.provider is not "lab"')
+        if shortage := capacity.explain_shortage(environment, processors):
+            typer.echo(textwrap.fill(f"Warning: {shortage}", 80), err=True)
+
+
 @app.command(name="doctor")
-def examine() -> None:
-    """Check that this computer can run the lab. Prints each problem and its fix; exits with 1 if there is one."""
+def examine(
+    env: Annotated[
+        str, typer.Option(metavar="NAME", help="Name or file of an environment. Default: lab, ha and cluster.")
+    ] = "",
+) -> None:
+    """Check that this computer can run the lab. Prints each problem and its fix; exits with 1 if there is one.
+
+    It also measures the processors, and warns if they are too slow for the drills of an environment.
+    """
+    _warn_of_slow_processors((env,) if env else DESIGNS)
     paths = Paths.default()
     if find_running_daemon(paths):  # its own memory and disk space would count as missing
         typer.echo("the lab is up: this computer can run it")
