@@ -329,11 +329,12 @@ class Supervisor:
         return Endpoints(
             cluster.hosts,
             create_app(cluster.hypervisor, auth, cluster),
-            redfish.create_app(cluster, (state / "bmc-password").read_text().strip()),
+            redfish.create_app(cluster, (state / "bmc-password").read_text().strip(), with_quirks=True),
             (certificate, key),
             single_address=str(ADDRESS),
             api_port=API_PORT,
             bmc_port=redfish.PORT,
+            with_quirks=True,
         )
 
     def _end_guests(self, driver: GuestDriver) -> None:
