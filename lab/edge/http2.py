@@ -29,9 +29,13 @@ class Client:
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
-        # uvicorn has parsed the headers that are sent here, and h2's own checks cost more than all the rest.
+        # uvicorn checks the headers of visitors' requests and of responses; h2's own checks are slow.
         config = H2Configuration(
-            header_encoding="latin-1", validate_outbound_headers=False, normalize_outbound_headers=False
+            header_encoding="latin-1",
+            validate_outbound_headers=False,
+            normalize_outbound_headers=False,
+            validate_inbound_headers=False,
+            normalize_inbound_headers=False,
         )
         self.http = H2Connection(config)
         self.streams: dict[int, Stream] = {}
