@@ -1,5 +1,6 @@
 """The commands of `haproof`. Each calls the code of `python -m …` or `pytest`, and imports it only when it runs."""
 
+import gc
 import importlib
 from contextlib import nullcontext
 from pathlib import Path
@@ -166,6 +167,7 @@ def status(env: Env = DEFAULT_ENV, as_json: Json = False) -> None:
 
     Exit codes: 0 healthy, 1 the site is down, 2 unknown, 3 it works, but something is broken or was not checked.
     """
+    gc.set_threshold(100_000)  # by default, the collector takes a quarter of the CPU time of the imports
     from chaos.glance import glance_at
 
     if not as_json:
