@@ -18,7 +18,7 @@ INTERVAL_S = 2
 # wait for a processor or a disk (ps(1), states R and D).
 SCRIPT = (
     "while sleep {interval}; do "
-    "echo $(sed -n 's/^usage_usec //p' /sys/fs/cgroup/cpu.stat) $(nproc) "
+    "echo $(sed -n 's/^usage_usec //p' /sys/fs/cgroup/cpu.stat /sys/fs/cgroup/unified/cpu.stat 2> /dev/null) $(nproc) "
     "$(ps -L -C {programs} -o state= | grep -c '[RD]'); done"
 )
 
