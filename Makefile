@@ -5,7 +5,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not home and not emulation and not plugins and not shop and not incidents and not hosts and not upgrades
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not home and not emulation and not plugins and not shop and not incidents and not hosts and not upgrades and not waits
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -90,6 +90,8 @@ home: setup ## a site of kubeadm and MariaDB that haproof did not build is drill
 
 cache: export HAPROOF_PLUGINS := $(PLUGINS)
 cache: setup ## the lab's `cached` is certified, and its page caches are drilled and measured; with WooCommerce in PLUGINS=FOLDER, also a shop; deletes the lab's machines; 80 minutes
+	$(ONLY_LOOPBACK) $(RUN)/pytest tests/provisioning/test_page_cache_waits.py
+	$(ONLY_LOOPBACK) $(RUN)/python -m tests.benchmarks.stampede
 	$(RUN)/python -m lab down --delete
 	$(RUN)/pytest --env cached --chaos cached
 	$(RUN)/python -m haproof chaos run each-machine --env cached --chaos cached

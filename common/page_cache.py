@@ -7,7 +7,7 @@ from types import MappingProxyType
 
 RESULT_HEADER, NAME_HEADER, AGE_HEADER = "X-Cache", "X-Cache-Name", "Age"
 REPLICA_HEADER = "X-Replica"  # the worker whose replica has made a response; only visitors inside get it
-# The cache's rules do not know this cookie, so WordPress itself responds. Without a cache it has no effect.
+# With this cookie, WordPress itself responds, also in an outage. Without a cache it has no effect.
 BYPASS_COOKIE_NAME, BYPASS_COOKIE_VALUE = "haproof_bypass", "1"
 BYPASS_HEADERS: Mapping[str, str] = MappingProxyType({"Cookie": f"{BYPASS_COOKIE_NAME}={BYPASS_COOKIE_VALUE}"})
 # A page is fresh for LIFETIME_S. For GRACE_S more, readers get it while the cache fetches it again; up to

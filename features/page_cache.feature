@@ -1,11 +1,18 @@
 @site @P3
 Feature: The page cache
-  P3: a page cache keeps the site available, and is correct before it is fast. Each scenario repeats a public report of
+  P3: a page cache keeps the site available, and is correct before it is fast. Most scenarios repeat a public report of
   a cache that showed one person's page to another, kept a withdrawn one, or hid an outage. Targets without a page cache
   do not have these scenarios.
 
   Background:
     Given page caches that store the front page
+
+  Rule: The owner knows which pages outlast an outage
+
+    @acceptance
+    Scenario: The site's own pages are cached
+      When a reader opens a sample of the site's pages
+      Then some of them are cached, and a warning says why the others are not
 
   Rule: Nothing personal is stored
 

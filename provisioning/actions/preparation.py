@@ -293,12 +293,12 @@ def create_page_cache_job(environment: Environment, leaving: Iterable[str] = ())
     return PageCacheJob(
         vip=str(site.vip),
         public_host=environment.edge.public_host if environment.edge else "",
-        memory_mib=environment.page_cache.memory_mib,
         probe_path=PROBE_PATH,
         addresses={machine.name: tuple(map(str, machine.addresses.values())) for machine in (*caches, *workers)},
         workers=(*(str(environment.address_from(caches[0], worker)) for worker in workers), *leaving),
         caches=(*sources, *leaving),
         clients=(*map(str, site.vip_clients), "127.0.0.1") if site.vip_clients else (),  # the crawler too
+        **environment.page_cache.model_dump(exclude={"origin"}),
     )
 
 

@@ -133,6 +133,12 @@ class PageCacheJob(JobPart):
     workers: tuple[str, ...]
     caches: tuple[str, ...]
     clients: tuple[str, ...]
+    ignored_cookies: tuple[str, ...] = ()
+    private_cookies: tuple[str, ...] = ()
+    ignored_query_keys: tuple[str, ...] = ()
+    page_query_keys: tuple[str, ...] = ()
+    private_query_keys: tuple[str, ...] = ()
+    private_paths: tuple[str, ...] = ()
 
 
 class Job(JobPart):

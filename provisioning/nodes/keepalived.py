@@ -10,7 +10,7 @@ from provisioning.nodes import facts
 from provisioning.nodes.common import install_packages, run_after, write_file
 from provisioning.nodes.job import Job, NodeJob, VirtualAddressJob
 from provisioning.nodes.texts import render
-from provisioning.page_cache.layout import CHECK_PATH, TUNNEL_LISTENER
+from provisioning.page_cache.layout import CHECK_PATH, EMPTIED, FILLED_CHECK, TUNNEL_LISTENER
 
 CONFIG = "/etc/keepalived/keepalived.conf"
 CHECK = "/etc/keepalived/check"
@@ -25,10 +25,19 @@ def prepare(job: Job, node: NodeJob) -> None:
     install_packages("install keepalived", ["keepalived"])
     check = render(f"check-{node.role}.j2", listener=TUNNEL_LISTENER, check_path=CHECK_PATH)
     write_file("write the check of the virtual address", CHECK, check, mode="755")
+    if filled_check := FILLED_CHECK if node.role is Role.TUNNEL else "":
+        check = render("check-filled.j2", emptied=EMPTIED)
+        write_file("write the check for an empty page cache", filled_check, check, mode="755")
     # Visitors wait while the address of a page cache moves, and lose little by it.
     interval_s, failures = (1, 2) if node.role is Role.TUNNEL else (2, 3)
     text = render(
-        "keepalived.conf.j2", name=node.name, check=CHECK, instances=instances, interval_s=interval_s, failures=failures
+        "keepalived.conf.j2",
+        name=node.name,
+        check=CHECK,
+        filled_check=filled_check,
+        instances=instances,
+        interval_s=interval_s,
+        failures=failures,
     )
     config = write_file("write keepalived's configuration", CONFIG, text)
     systemd.service(name="start keepalived at boot", service="keepalived", running=True, enabled=True)
@@ -42,11 +51,14 @@ def prepare(job: Job, node: NodeJob) -> None:
 def create_instance(virtual: VirtualAddressJob, node: NodeJob) -> dict[str, object]:
     """The values of a `vrrp_instance` in keepalived's configuration."""
     own = virtual.members[node.name]
+    peers = [*(address for name, address in virtual.members.items() if name != node.name), *virtual.leaving]
+    if not peers and node.role is Role.TUNNEL:
+        peers = [own]  # without a peer, it would use multicast, and could disturb the VRRP of routers
     return {
         "address": virtual.address,
         # VRRP's virtual router id. By this number, a reload recognises an instance and leaves its address where it is.
         "number": int(IPv4Interface(virtual.address).ip) % 255 + 1,
         "interface": host.get_fact(facts.InterfaceWith, address=own),
         "own": own,
-        "peers": [*(address for name, address in virtual.members.items() if name != node.name), *virtual.leaving],
+        "peers": peers,
     }

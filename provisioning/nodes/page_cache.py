@@ -27,7 +27,8 @@ def prepare(job: Job, node: NodeJob) -> None:
     if node.role is Role.WORKER:
         restrict_port(layout.NODE_PORT, cache.addresses[node.name], cache.caches)
     elif node.role is Role.TUNNEL:
-        restrict_port(80, (*cache.addresses[node.name], cache.vip), cache.clients)
+        own = cache.addresses[node.name]
+        restrict_port(80, (*own, cache.vip), cache.clients, is_only_cache=set(cache.caches) <= set(own))
         install_cache(cache, node)
         install_crawler(cache)
         # Only now that Varnish runs: systemd would stop the connector at once.
@@ -38,12 +39,12 @@ def prepare(job: Job, node: NodeJob) -> None:
         write_unit_file("let keepalived wait for the address", layout.KEEPALIVED_DROP_IN, text, unit="keepalived")
 
 
-def restrict_port(port: int, addresses: Sequence[str], clients: Sequence[str]) -> None:
+def restrict_port(port: int, addresses: Sequence[str], clients: Sequence[str], *, is_only_cache: bool = False) -> None:
     """Let only `clients` connect to a port of the machine's `addresses`; everybody if there are none."""
     text = render("haproof-page-cache.service.j2", rules=layout.RULES)
     write_unit_file("write the unit of the cache's firewall", layout.RULES_UNIT_FILE, text, unit=layout.RULES_UNIT)
     networks = list(collapse_addresses(map(IPv4Network, clients)))  # nftables refuses networks that overlap
-    text = render("page-cache.nft.j2", port=port, addresses=addresses, clients=networks)
+    text = render("page-cache.nft.j2", port=port, addresses=addresses, clients=networks, is_only_cache=is_only_cache)
     rules = write_file("write the cache's firewall", layout.RULES, text)
     systemd.service(name="start the cache's firewall", service=layout.RULES_UNIT, running=True, enabled=True)
     reload_after(rules, "reload the cache's firewall", layout.RULES_UNIT, layout.RULES)
@@ -51,7 +52,15 @@ def restrict_port(port: int, addresses: Sequence[str], clients: Sequence[str]) -
 
 def install_cache(cache: PageCacheJob, node: NodeJob) -> None:
     """Install Varnish. Its files come first: the package starts it, and by default it listens on another port."""
+    write_file("write the crawler", layout.CRAWLER, Path(crawler.__file__).read_text("utf-8"))  # a start runs it
     vcl = write_file("write the rules of the page cache", layout.CONFIG, render_vcl(cache, node.name))
+    write_file(
+        "write the script that reloads them", layout.RELOAD, render("reload-page-cache.j2", config=layout.CONFIG)
+    )
+    text = render(f"{layout.MOUNT_UNIT}.j2")
+    write_unit_file(
+        "write the unit of the cache's working folder", layout.MOUNT_UNIT_FILE, text, unit=layout.MOUNT_UNIT
+    )
     text = render(
         "varnish.service.j2",
         config=layout.CONFIG,
@@ -60,6 +69,9 @@ def install_cache(cache: PageCacheJob, node: NodeJob) -> None:
         connector=connector.UNIT,
         crawler=layout.CRAWLER_UNIT,
         rules=layout.RULES_UNIT,
+        reload=layout.RELOAD,
+        mount=layout.MOUNT_UNIT,
+        emptied=layout.EMPTIED,
         public_site=name_public_site(cache),
         first_fill_s=FIRST_FILL_S,
         script=layout.CRAWLER,
@@ -88,11 +100,16 @@ def compute_crawl_bytes(cache: PageCacheJob) -> int:
 
 
 def install_crawler(cache: PageCacheJob) -> None:
-    """Install the crawler and its timer."""
+    """Install the crawler's unit and its timer."""
     sites = [site for site in (f"{cache.vip}=127.0.0.1:80", name_public_site(cache)) if site]
     budget_bytes = compute_crawl_bytes(cache)
-    text = render("haproof-crawler.service.j2", script=layout.CRAWLER, sites=sites, budget_bytes=budget_bytes)
-    write_file("write the crawler", layout.CRAWLER, Path(crawler.__file__).read_text("utf-8"))
+    text = render(
+        "haproof-crawler.service.j2",
+        script=layout.CRAWLER,
+        sites=sites,
+        budget_bytes=budget_bytes,
+        emptied=layout.EMPTIED,
+    )
     write_unit_file("write the crawler's unit", layout.CRAWLER_UNIT_FILE, text, unit=layout.CRAWLER_UNIT)
     timer = f"{layout.CRAWLER_UNIT}.timer"
     write_unit_file("write the crawler's timer", layout.CRAWLER_TIMER_FILE, render(f"{timer}.j2"), unit=timer)

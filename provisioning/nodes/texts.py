@@ -4,15 +4,13 @@ Does not import pyinfra, because the runner uses these digests too.
 """
 
 import hashlib
-from ipaddress import IPv4Network, collapse_addresses
 from pathlib import Path
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
-from common.page_cache import GRACE_S, LIFETIME_S, OUTAGE_GRACE_S
 from environments.roles import Role
 from provisioning.nodes.job import NdbJob, NdbMember, PageCacheJob
-from provisioning.page_cache import crawler, layout
+from provisioning.page_cache.rules import create_values
 
 SQL_PACKAGES = ["mysql-cluster-community-server", "mysql-cluster-community-client"]
 GUEST_AGENT = "qemu-guest-agent"  # the package, and its unit
@@ -63,18 +61,5 @@ def ndb_config(job: NdbJob, role: Role, machine: str) -> str:
 
 def render_vcl(job: PageCacheJob, machine: str, **instead: object) -> str:
     """The rules of the page cache on a machine; `instead` replaces values of the template."""
-    values = {
-        "name": machine,
-        "replicas": [(address, layout.NODE_PORT) for address in job.workers],
-        "probe_path": job.probe_path,
-        "clients": list(collapse_addresses(map(IPv4Network, job.clients))),
-        "check_path": layout.CHECK_PATH,
-        "url_header": layout.URL_HEADER,
-        "crawl_header": crawler.CRAWL_HEADER,
-        "stored_bytes_max": crawler.STORED_BYTES_MAX,
-        "lifetime_s": LIFETIME_S,
-        "grace_s": GRACE_S,
-        "outage_grace_s": OUTAGE_GRACE_S,
-        "patience_s": PATIENCE_S,
-    }
+    values = {**create_values(job, machine), "patience_s": PATIENCE_S}
     return render("page-cache.vcl.j2", **{**values, **instead})

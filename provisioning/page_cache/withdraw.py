@@ -2,6 +2,9 @@
 
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
 from urllib.parse import unquote_to_bytes, urlsplit
 
 import typer
@@ -11,28 +14,60 @@ from provisioning.action import ActionFailed
 from provisioning.actions.machines import in_parallel
 from provisioning.clients.ssh import Shell
 from provisioning.page_cache.layout import UNIT, URL_HEADER
+from provisioning.page_cache.names import PUBLIC_KEYS
 from provisioning.session import EXPECTED_ERRORS, open_session
 
 TIMEOUT_S = 20
 URL_LENGTH_MAX = 500
 EVERYTHING = "^/"
-PUBLIC_KEYS = ("p", "page_id", "paged", "cat", "tag", "author", "m", "feed")  # that select a page, as in the VCL
+# The shell function `remove BAN` prints how many copies the ban has removed, or ? if that takes too long to count.
+# A ban is in force at once. The ban lurker, which `ban.list` wakes, then removes the copies and marks it with C.
+REMOVE = """
+count() { varnishstat -1 -f 'MAIN.bans*_obj_killed' | awk '{ sum += $2 } END { print sum }'; }
+settle() {
+    for _ in $(seq 20); do
+        varnishadm ban.list | grep -Eq '^[0-9.]+ +[0-9]+ +-' || return 0
+        sleep 0.1
+    done
+    return 1
+}
+remove() {
+    settle || true
+    before=$(count)
+    varnishadm "$1" > /dev/null || return
+    if settle; then echo $(($(count) - before)); else echo '?'; fi
+}
+"""
 
 
-def create_pattern(page: str) -> str:
+@dataclass(frozen=True)
+class Removal:
+    """What one cache has done: why it failed, or the number of removed copies for each pattern, None if unknown."""
+
+    failure: str = ""
+    copies: tuple[int | None, ...] = ()
+
+
+def create_pattern(page: str, page_keys: Sequence[str] = ()) -> str:
     """The regular expression for the stored URLs of a page, under any host; raises ValueError.
 
-    It has no quotes and no backslashes, which Varnish's command line would read.
+    `page_keys` are the owner's query keys that select a page. A copy has several URLs, with # between them.
+    The result has no quotes and no backslashes, which Varnish's command line would read.
     """
     url = urlsplit(page)
     if not (page.startswith("/") or (url.scheme in ("http", "https") and url.netloc)) or len(page) > URL_LENGTH_MAX:
         raise ValueError(f"expected a URL, or a path that starts with /, of up to {URL_LENGTH_MAX} characters")
-    path = f"(?i)^(/index[.]php)?{_escape(url.path.removeprefix('/index.php').rstrip('/'))}/?"
+    path = f"(?i)(^|#)(/index[.]php)?{_escape(url.path.removeprefix('/index.php').rstrip('/'))}/?"
     pairs = [pair.partition("=") for pair in url.query.split("&")]
-    if wanted := [f"(?=.*[?&]{key}={_escape(value)}(&|$))" for key, _, value in pairs if key in PUBLIC_KEYS]:
+    wanted = [
+        f"(?=[^#]*[?&]{'(p|page_id)' if key in ('p', 'page_id') else _escape(key)}={_escape(value)}([&#]|$))"
+        for key, _, value in pairs
+        if any(fnmatchcase(key, known) for known in (*PUBLIC_KEYS, *page_keys))
+    ]
+    if wanted:
         return f"{path}{''.join(wanted)}[?]"
     # With a query, the path of the front page is that of all other pages.
-    return f"{path}([?]|$)" if url.path.removeprefix("/index.php").strip("/") else f"{path}$"
+    return f"{path}([?#]|$)" if url.path.removeprefix("/index.php").strip("/") else f"{path}([?](v|ver)=[^&#]*)?(#|$)"
 
 
 def _escape(text: str) -> str:
@@ -50,39 +85,55 @@ def create_ban(pattern: str) -> str:
     return f"ban obj.http.{URL_HEADER} ~ {pattern}"
 
 
-def withdraw_pages(shell: Shell, patterns: Sequence[str]) -> dict[Machine, str]:
-    """Drop pages on all caches; returns for each machine why that failed, or an empty text."""
-    bans = " && ".join(f"varnishadm {shlex.quote(create_ban(pattern))}" for pattern in patterns)
+def create_script(patterns: Sequence[str]) -> str:
+    """The shell script that drops pages from the cache of its machine, and prints a line for each pattern."""
+    return REMOVE + " && ".join(f"remove {shlex.quote(create_ban(pattern))}" for pattern in patterns)
+
+
+def remove_copies(shell: Shell, patterns: Sequence[str]) -> dict[Machine, Removal]:
+    """Drop pages on all caches."""
     # A cache that has stopped has no pages.
-    script = f"! pidof -q {UNIT}d || {{ {bans}; }}"
-    failures = dict.fromkeys(shell.environment.cache_machines, "")
+    script = f"pidof -q {UNIT}d || {{ echo{' 0' * len(patterns)}; exit; }}{create_script(patterns)}"
+    removals = dict.fromkeys(shell.environment.cache_machines, Removal("not reachable"))
 
     def withdraw(machine: Machine) -> None:
-        try:
-            if shell.run(machine, script, timeout_s=TIMEOUT_S).exit_code:
-                failures[machine] = "Varnish has refused"
-        except ActionFailed:
-            failures[machine] = "not reachable"
+        with suppress(ActionFailed):
+            result = shell.run(machine, script, timeout_s=TIMEOUT_S * len(patterns))
+            copies = tuple(int(word) if word.isdecimal() else None for word in result.stdout.split())
+            removals[machine] = Removal("Varnish has refused") if result.exit_code else Removal(copies=copies)
 
-    in_parallel(list(failures), withdraw)
-    return failures
+    in_parallel(list(removals), withdraw)
+    return removals
+
+
+def withdraw_pages(shell: Shell, patterns: Sequence[str]) -> dict[Machine, str]:
+    """Drop pages on all caches; returns for each machine why that failed, or an empty text."""
+    return {machine: removal.failure for machine, removal in remove_copies(shell, patterns).items()}
+
+
+def _describe(copies: int | None) -> str:
+    words = {None: "removed all copies", 0: "had no copy", 1: "removed 1 copy"}
+    return words.get(copies, f"removed {copies} copies")
 
 
 def run(env: str, pages: Sequence[str], *, everything: bool) -> int:
-    """Withdraw `pages` or `everything`, and print a line for each cache; returns the exit code."""
+    """Withdraw `pages` or `everything`, and print what each cache has removed; returns the exit code."""
     try:
         if bool(pages) is everything:
             raise ValueError("expected either URLs of pages or --all")
-        patterns = [EVERYTHING] if everything else [create_pattern(page) for page in pages]
         session = open_session(env, start=False)
-        if not session.environment.page_cache:
+        if not (cache := session.environment.page_cache):
             raise ValueError("the environment has no [page_cache], so no page is stored")
+        patterns = [EVERYTHING] if everything else [create_pattern(page, cache.page_query_keys) for page in pages]
     except (*EXPECTED_ERRORS, ValueError) as error:
         typer.echo(str(error), err=True)
         return 1
-    failures = withdraw_pages(session.shell, patterns)
-    for machine, failure in failures.items():
-        typer.echo(f"{machine.name}: {failure or 'withdrawn'}")
-    if any(failures.values()):
+    removals = remove_copies(session.shell, patterns)
+    for machine, removal in removals.items():
+        if removal.failure:
+            typer.echo(f"{machine.name}: {removal.failure}")
+        for page, copies in zip(pages or ["pages and files"], removal.copies, strict=False):
+            typer.echo(f"{machine.name}: {_describe(copies)} of {page}")
+    if has_failed := any(removal.failure for removal in removals.values()):
         typer.echo("A cache that still runs may keep the page: repeat this command.", err=True)
-    return int(any(failures.values()))
+    return int(has_failed)

@@ -4,10 +4,16 @@
 namespace Haproof;
 
 require_once __DIR__ . '/hooks.php';
+require_once __DIR__ . '/page-cache.php';
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
 if (setting('open_paths') && is_external()) {
     require_once __DIR__ . '/access.php';
+}
+// Drills record which replica has responded. The public does not learn the names of nodes.
+$haproof_is_inside = ($_SERVER['HTTP_HOST'] ?? '') === setting('vip');
+if ($haproof_is_inside && getenv('HAPROOF_NODE') && strpos($_SERVER['HTTP_USER_AGENT'] ?? '', 'haproof') !== false) {
+    header('X-Replica: ' . getenv('HAPROOF_NODE'));
 }
 
 define('DISALLOW_FILE_EDIT', true);

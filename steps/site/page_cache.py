@@ -14,13 +14,16 @@ import pytest
 import requests
 from pytest_bdd import given, parsers, then, when
 
+from certificate.outlook import Outlook
 from certificate.promises import needs_page_cache
 from certificate.pytest_plugin import get_template
 from chaos.cause import Conclusion, SiteState
 from chaos.drills import DRILLS
 from chaos.page_cache import connect_reader
+from chaos.record.browser import CONSENT_COOKIE
 from chaos.status import ANSWER_S, diagnose
 from common import background
+from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
 from common.page_cache import CacheResult, read_cache_label
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -28,6 +31,7 @@ from common.verdict import NotApplicable, NotTested
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Environment, Machine
 from provisioning.clients.wordpress import Post, WordPressClient, summarize_page
+from provisioning.page_cache.crawler import REASON_HEADER
 from steps.assertions import assert_no_failures, failure_unless
 from steps.drills import DrillRunner
 from steps.site.forms import NONCE, ProtectedPost
@@ -35,7 +39,9 @@ from steps.site.scripts import SCRIPTS, TemporaryFiles
 from steps.site.wordpress import MARK, REDIRECTS_MAX, SiteEditor
 
 STORED_TIMEOUT_S = 40  # a copy from before a change may be served for 20 s
+READER_TIMEOUT_S = 8  # in an outage
 READS = 3  # of each page: the first may fill the cache, and the next ones show with what
+SAMPLED_PAGES = 20
 FEED = "/?feed=rss2"
 STORE_API = "/index.php?rest_route=/wc/store/v1"  # of WooCommerce
 TOOLBAR = re.compile(r"""id=["']wpadminbar["']|<body[^>]*\blogged-in\b""")
@@ -83,13 +89,15 @@ def open_page(visitor: WordPressClient, path: str) -> requests.Response:
 def describe_source(reply: requests.Response) -> str:
     """The status of a response, and where it came from."""
     label = read_cache_label(reply.headers)
-    return f"status {reply.status_code}, {label.result if label else 'without the label of a cache'}"
+    reason = f" ({reply.headers[REASON_HEADER]})" if reply.ok and REASON_HEADER in reply.headers else ""
+    return f"status {reply.status_code}, {label.result if label else 'without the label of a cache'}{reason}"
 
 
 def await_stored(reader: WordPressClient, path: str, text: str = "") -> list[str]:
     """Request a page until the cache has a fresh copy with `text`; returns the failure if it gets none."""
 
     def is_stored() -> bool:
+        reader.session.cookies.clear()  # with a cookie of the last response, the cache would not say why
         reply = open_page(reader, path)
         label = read_cache_label(reply.headers)
         if not (reply.ok and label and label.result is CacheResult.HIT):
@@ -120,6 +128,44 @@ def storing_caches(environment: Environment) -> Caches:
     caches = Caches(environment)
     check_each_cache(caches, lambda reader: await_stored(reader, "/"))
     return caches
+
+
+def explain_uncached(reader: WordPressClient, path: str) -> str:
+    """Why a page is not cached; empty if it is."""
+    for _ in range(READS):
+        reader.session.cookies.clear()
+        reply = open_page(reader, path)
+        if (label := read_cache_label(reply.headers)) and label.is_stored:
+            return ""
+    if label and label.result is CacheResult.BYPASS:
+        return "has a private path or an unknown query key"
+    return reply.headers.get(REASON_HEADER, f"has {describe_source(reply)}")
+
+
+@when("a reader opens a sample of the site's pages", target_fixture="uncached_reasons")
+def sample_pages(caches: Caches) -> Mapping[str, str]:
+    """Those of its sitemap, of each type in turn; returns for each path why it is not cached, or an empty text."""
+    reader = connect_reader(caches.environment)
+
+    def fetch(path: str) -> tuple[int, bytes]:
+        reply = reader.request("GET", path)
+        return reply.status_code, reply.content
+
+    return {path: explain_uncached(reader, path) for path in ("/", *find_own_pages(fetch, SAMPLED_PAGES - 1))}
+
+
+@then("some of them are cached, and a warning says why the others are not")
+def report_cached_share(uncached_reasons: Mapping[str, str], outlook: Outlook, say: Callable[[str], None]) -> None:
+    """A page may be personal for good reasons, so one that is not cached refutes nothing."""
+    total, cached = len(uncached_reasons), sum(not reason for reason in uncached_reasons.values())
+    say(f"page cache: {cached} of {total} sampled pages are cached ({100 * cached // total} %)")
+    for reason in filter(None, dict.fromkeys(uncached_reasons.values())):
+        paths = [path for path, found in uncached_reasons.items() if found == reason]
+        text = (
+            f"{len(paths)} of {total} sampled pages would fail in an outage: {paths[0]} is not cached, as it {reason}"
+        )
+        outlook.warn(f"page that {reason}", text)
+    assert cached, f"expected a cached page, found that the front page {uncached_reasons['/']}"
 
 
 @dataclass(frozen=True, eq=False)
@@ -370,9 +416,12 @@ def look_during_outage(caches: Caches, drills: DrillRunner, request: pytest.Fixt
 
     def look(_: Sequence[Machine]) -> None:
         readers = {name: partial(check_stored_front_page, reader) for name, reader in caches.connect().items()}
+        for name, guest in caches.connect().items():
+            guest.session.cookies.set(*CONSENT_COOKIE)
+            readers[f"{name}, with a consent cookie"] = partial(check_stored_front_page, guest)
         status = background.start(lambda: diagnose(drills.target, drills.env, ANSWER_S)[0])
-        late = [f"expected the stored front page, found no response within {ANSWER_S:g} s"]
-        views.append(OutageView(background.gather(readers, ANSWER_S, late), status.result()))
+        late = [f"expected the stored front page, found no response within {READER_TIMEOUT_S} s"]
+        views.append(OutageView(background.gather(readers, READER_TIMEOUT_S, late), status.result()))
 
     drills.run_for(request, DRILLS["database-off"], look)
     if not views:

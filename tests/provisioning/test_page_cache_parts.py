@@ -45,6 +45,22 @@ def test_cache_needs_a_tunnel_machine():
         parse_environment(apply_changes(read_settings(file), {"without": without}, file), file)
 
 
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("ignored_cookies", "*"),
+        ("private_cookies", 'a"b'),
+        ("page_query_keys", "a\n"),
+        ("private_paths", "staff"),
+        ("private_paths", "/?p=1"),
+    ],
+)
+def test_names_and_paths_of_the_owner_are_checked(key, value):
+    file = find_environment("cached")
+    with pytest.raises(EnvironmentInvalid, match=f"{key}.*expected a"):
+        parse_environment(apply_changes(read_settings(file), {"page_cache": {key: [value]}}, file), file)
+
+
 def test_tunnel_leads_to_the_cache_on_its_own_machine():
     assert [build_ingress_rules(each)[1].service for each in (CACHED, PLAIN)] == [
         "http://127.0.0.1:8080",
@@ -82,6 +98,11 @@ def test_crawler_stops_at_its_limits_and_still_looks_at_former_pages():
     assert crawler.crawl("a.org", fetch_from(SITE, []), ["/unlinked"], 10) == ["/", "/unlinked"]
     endless = crawler.crawl("a.org", lambda path: Reply(200, 1, f'<a href="/{hash(path)}">'), [], 10**9)
     assert len(endless) == crawler.URLS_MAX
+
+
+def test_crawler_does_not_take_the_installer_for_a_site():
+    installer = Reply(302, text="<loc>http://a.org/wp-admin/install.php</loc>")
+    assert crawler.crawl("a.org", lambda path: installer if path == "/" else Reply(200), ["/a"], 1000) == []
 
 
 def test_crawler_keeps_its_list_while_the_site_is_down(tmp_path):
@@ -123,7 +144,7 @@ def run_withdraw(monkeypatch, environment, pages, everything=False):
     def run(machine, script, **_):
         if machine.name == "srv-tunnel02":
             raise Unreachable("no route")
-        return CommandResult(int("varnishadm" not in script), "", "")
+        return CommandResult(int("varnishadm" not in script), "2\n0\n", "")
 
     session = SimpleNamespace(environment=environment, shell=SimpleNamespace(environment=environment, run=run))
     monkeypatch.setattr(withdraw, "open_session", lambda *_, **__: session)
@@ -131,8 +152,12 @@ def run_withdraw(monkeypatch, environment, pages, everything=False):
 
 
 def test_withdraw_names_the_cache_that_it_did_not_reach(monkeypatch, capsys):
-    assert run_withdraw(monkeypatch, CACHED, ["/a"]) == 1
-    assert capsys.readouterr().out == "srv-tunnel01: withdrawn\nsrv-tunnel02: not reachable\n"
+    assert run_withdraw(monkeypatch, CACHED, ["/a", "/b"]) == 1
+    assert capsys.readouterr().out.splitlines() == [
+        "srv-tunnel01: removed 2 copies of /a",
+        "srv-tunnel01: had no copy of /b",
+        "srv-tunnel02: not reachable",
+    ]
 
 
 @pytest.mark.parametrize(

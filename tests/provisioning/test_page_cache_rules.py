@@ -83,7 +83,7 @@ def test_paths_queries_and_methods_that_are_never_stored():
 
 def test_personal_responses_are_not_stored_and_keep_their_headers():
     headers = ["Set-Cookie: a=1", "Cache-Control: private", "Cache-Control: no-cache", "Cache-Control: No-Store"]
-    headers += ["Cache-Control: max-age=0", "Vary: *"]
+    headers += ["Cache-Control: s-maxage=0", "Vary: *"]
     steps, replies = [], []
     for number, header in enumerate(headers):
         kept = ['http.{} == "{}"'.format(*header.split(": "))]
@@ -152,7 +152,7 @@ def test_large_files_are_not_kept_in_memory():
         "client c2 -connect ${v1_inside_sock} {\ntxreq -url /wp-content/a.mp4\nrxresp\nexpect resp.body == page\n} -run"
     )
     headers_only = "client c3 -connect ${v1_inside_sock} {\ntxreq -url /a.pdf\nrxresphdrs\n} -run"
-    run_script(film, count("s_pipe", 1), headers_only, count("beresp_uncacheable", 1), replies=[reply(), large])
+    run_script(film, count("s_pipe", 1), headers_only, count("s_pipe", 2), replies=[reply(), large, large])
 
 
 # Freshness
@@ -180,8 +180,8 @@ def test_pages_are_fetched_without_conditions_and_files_with_them():
         visit("/feed/", label="miss", body="old"),
         visit("/wp-content/a.css", label="miss"),
         TOO_OLD,
-        visit("/feed/", label="miss", body="new"),
-        visit("/wp-content/a.css", label="miss"),
+        visit("/feed/", label="hit", body="new"),
+        visit("/wp-content/a.css", label="hit"),
         replies=[
             reply("old", *dated),
             reply("page", *dated),
@@ -211,25 +211,18 @@ def test_old_page_outlasts_failures_of_wordpress(failures):
     )
 
 
-def test_reader_with_an_old_page_waits_once_for_wordpress():
-    hangs = "rxreq\nexpect_close"
-    run_script(
-        visit(label="miss"), TOO_OLD, visit(label="stale"), replies=[reply(), hangs, reply()], patience_s=0.2, **SHORT
-    )
-
-
 def test_readers_of_an_old_page_do_not_add_to_the_work_of_a_busy_wordpress():
-    """They come for longer than one note lasts. Then the one fetch in the background finds the page withdrawn."""
+    """They come for longer than one gate lasts. Then the one fetch finds the page withdrawn."""
     is_released, gone = "barrier b1 sync", reply("gone", status=404)
     run_script(
         visit(label="miss"),
         "delay 2.1",
         *[visit(label="stale"), "delay 0.2"] * 15,
-        count("backend_req", 3),
+        count("backend_req", 3),  # with that of the gate
         is_released,
-        count("fetch_length", 2),
+        count("beresp_uncacheable", 1),
         visit(label="miss", status=404, body="gone"),
-        replies=[reply(), "rxreq\nexpect_close", f"rxreq\n{is_released}\ntxresp -status 404 -body gone", gone],
+        replies=[reply(), f"rxreq\n{is_released}\ntxresp -status 404 -body gone", gone],
         before="barrier b1 cond 2",
         patience_s=0.2,
         lifetime_s=1,
@@ -304,7 +297,7 @@ def test_request_that_may_have_written_is_never_sent_again():
         visit("/", method="POST", sends="a=1", **failed),
         visit("/", method="PUT", sends="a=1", **failed),
         visit("/wp-cron.php", **failed),
-        visit("/", "X-Haproof-Step: find", method="POST", sends="a=1", label="bypass"),
+        visit("/", "X-Haproof-Attempt: find", method="POST", sends="a=1", label="bypass"),
         visit("/last", label="miss"),
         replies=[
             found,
@@ -389,7 +382,7 @@ def test_unpublished_page_is_gone_and_does_not_return_in_an_outage(status, heade
         visit(label="miss", status=status, body="gone"),
         TOO_OLD,
         visit(label="miss", status=500, body="down"),
-        replies=[reply(), reply("gone", header, status=status), reply("down", status=500)],
+        replies=[reply(), *[reply("gone", header, status=status)] * 2, reply("down", status=500)],
         **SHORT,
     )
 

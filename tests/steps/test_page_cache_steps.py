@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from certificate.outlook import Outlook
 from chaos.cause import Conclusion, SiteState
 from lab.mirror.cache import builds
 from lab.mirror.recipes.wordpress import WordPress
@@ -21,7 +22,7 @@ from steps.site.scripts import ReplicaShell, TemporaryFiles
 from steps.site.wordpress import MARK, SiteEditor
 from tests.plugins.test_real_plugins import FOLDER
 from tests.support.drill_records import load
-from tests.support.live_cache import IGNORE_COOKIES, run_cache
+from tests.support.live_cache import IGNORE_COOKIES, run_cache, run_varnish
 from tests.support.live_site import VIP, live_site, private_network, use_loopback
 
 pytestmark = pytest.mark.emulation
@@ -29,16 +30,17 @@ WAIT_S = 4
 SHORT = {"lifetime_s": WAIT_S / 2, "grace_s": WAIT_S / 2}
 # The mistakes of the public reports: personal responses are stored, and a page is served for as long as it is kept.
 STORE_ALL = (
-    ("    call bypass_unless_public;", 'if (req.method != "GET" || req.url ~ "^/wp-admin") { return (pass); }'),
-    ("set req.url = req.http.X-Haproof-Public-Url;", ""),
-    ("unset req.http.Cookie;", ""),
-    ("    std.collect(beresp.http.Cache-Control);", "set beresp.ttl = 60s; return (deliver);"),
+    ("    call bypass_unless_public;", 'if (req.method != "GET" || req.url ~ "^/wp-admin") { call bypass; }'),
+    ("sub name_page {", "sub name_page { set req.http.X-Haproof-Page = req.url; return;"),
+    ('set req.http.X-Haproof-Step = "peek";', ""),
+    ("sub make_anonymous {", "sub make_anonymous { return;"),
+    ("sub explain_refusal {", "sub explain_refusal { set beresp.ttl = 60s; return (deliver);"),
     (
         "sub bypass_unless_public {",
         'sub vcl_recv { if (req.url == "never") { call bypass_unless_public; } }\nsub bypass_unless_public {',
     ),
 )
-KEEP_OLD_PAGES = (('set req.http.X-Haproof-Step = "recall";\n        return (restart);', ""),)
+KEEP_OLD_PAGES = (('set req.http.X-Haproof-Step = "gate";\n        return (restart);', ""),)
 NO_OLD_PAGES = (
     ("set beresp.grace = 21600s;", "set beresp.grace = 0s;"),
     ("set beresp.ttl = 2.0s;", "set beresp.ttl = 1s;"),
@@ -134,6 +136,30 @@ def test_scenarios_pass_with_the_rules_of_a_build(site, editor):
             scenario(site, caches, editor)
         with pytest.raises(AssertionError, match="expected status to report the site down"):
             lose_wordpress(site, caches, editor, SiteState.HEALTHY)
+
+
+def test_check_says_why_a_page_is_not_cached(site):
+    outlook, lines = Outlook(), []
+    with site.plugin("add_action('wp', fn() => is_page() && setcookie('visit', '1'));"), run_caches(site) as caches:
+        reasons = steps.sample_pages(caches)
+    steps.report_cached_share(reasons, outlook, lines.append)
+    assert lines[0].startswith(f"page cache: {len(reasons) - 1} of {len(reasons)} sampled pages are cached")
+    assert [warning.subject for warning in outlook.warnings] == ["page that sets the cookie visit"]
+
+
+def test_wordpress_names_its_posts_and_announces_a_change(site, editor):
+    """No copy grows old in this test, so only the edition can bring the new post."""
+    (site.volume / ".haproof-edition").unlink(missing_ok=True)
+    with run_varnish(80, lifetime_s=600) as varnish:
+        reader = WordPressClient(f"http://127.0.0.1:{varnish.inside}", str(VIP))
+        assert steps.await_stored(reader, steps.FEED) == []
+        behind_cache = SiteEditor(editor.client.at(reader.url))
+        behind_cache.publish()
+        editor.posts.append(post := behind_cache.posts[-1])
+        assert steps.await_stored(reader, steps.FEED, post.title) == []
+        headers = site.visit().request("GET", f"/?p={post.id}", headers={"X-Haproof-Step": "lookup"}).headers
+        assert headers["X-Haproof-Post"] == str(post.id)
+        assert post.title in reader.request("GET", headers["X-Haproof-Permalink"]).text
 
 
 @pytest.mark.parametrize(

@@ -1,33 +1,66 @@
 """Varnish with the rules of the page cache on loopback, and a small site to put behind it."""
 
+import re
+import shutil
 import socket
 import subprocess
 from contextlib import contextmanager
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from common.poll import poll
 from load.run import find_free_port
-from provisioning.nodes.texts import render_vcl
+from provisioning.nodes.texts import TEMPLATES, render_vcl
 from tests.support.served import run_server
-from tests.support.varnish import JOB
+from tests.support.varnish import JOB, QUICK_COMPILER
 
+VARNISHD = shutil.which("varnishd") or "/usr/sbin/varnishd"
+UNIT = Path(TEMPLATES.get_template("varnish.service.j2").filename).read_text()
 # A change of the rules, after which the cache takes every visitor for a reader.
 IGNORE_COOKIES = ('std.collect(req.http.Cookie, "; ");', "unset req.http.Cookie;")
 
 
+@dataclass(frozen=True)
+class Varnish:
+    """A running cache: its two ports, and its working folder."""
+
+    inside: int
+    tunnel: int
+    folder: str
+
+    def run(self, script):
+        """The output of a shell script whose tools talk to this cache."""
+        tools = "".join(
+            f'{tool}() {{ command {tool} -t 30 -n {self.folder} "$@"; }}\n' for tool in ("varnishadm", "varnishstat")
+        )
+        return subprocess.run(["sh", "-c", tools + script], check=True, capture_output=True, text=True).stdout
+
+
 @contextmanager
-def run_cache(wordpress_port, *changes, name="cache01", **values):
-    """Yields the port for visitors inside. Each of `changes` replaces a text of the rules."""
-    vcl, port = render_vcl(JOB, name, replicas=[("127.0.0.1", wordpress_port)], **values), find_free_port()
+def run_cache(wordpress_port, *changes, **values):
+    """Like `run_varnish`; yields the port for visitors inside."""
+    with run_varnish(wordpress_port, *changes, **values) as varnish:
+        yield varnish.inside
+
+
+@contextmanager
+def run_varnish(wordpress_port, *changes, name="cache01", job=JOB, **values):
+    """The first Varnish in PATH, with the parameters of the unit. Each of `changes` replaces a text of the rules."""
+    port = find_free_port()
+    tunnel = next(other for other in iter(find_free_port, None) if other != port)
+    vcl = render_vcl(job, name, replicas=[("127.0.0.1", wordpress_port)], listener=("127.0.0.1", tunnel), **values)
     for old, new in changes:
         assert old in vcl, old
         vcl = vcl.replace(old, new)
     with TemporaryDirectory() as folder:
         (rules := Path(folder, "rules.vcl")).write_text(vcl)
-        command = ["/usr/sbin/varnishd", "-F", "-j", "none", "-n", f"{folder}/work", "-f", rules, "-T", "none"]
-        command += ["-a", f"inside=127.0.0.1:{port}", "-s", "malloc,16m", "-l", "1m", "-p", "thread_pool_min=10"]
+        varnish = Varnish(port, tunnel, f"{folder}/work")
+        command = [VARNISHD, "-F", "-j", "none", "-n", varnish.folder, "-f", rules, "-T", "127.0.0.1:0", "-l", "1m"]
+        command += ["-a", f"inside=127.0.0.1:{port}", "-a", f"tunnel=127.0.0.1:{tunnel}", "-s", "malloc,32m"]
+        command += ["-p", QUICK_COMPILER]
+        command += [word for option in re.findall(r" (-[ps]) (\w+=\S+)", UNIT) for word in option]
         with subprocess.Popen(command, stderr=subprocess.STDOUT, stdout=subprocess.PIPE, text=True) as process:
 
             def responds():
@@ -41,7 +74,8 @@ def run_cache(wordpress_port, *changes, name="cache01", **values):
 
             try:
                 poll("Varnish", responds, timeout_s=120, interval_s=0.1)
-                yield port
+                varnish.run(re.search(r"varnishadm .*param\.set .*", UNIT)[0] + " || true")
+                yield varnish
             finally:
                 process.terminate()
 

@@ -5,6 +5,7 @@ import subprocess
 from tempfile import NamedTemporaryFile
 
 from environments.load import find_environment, load_environment
+from load.run import find_free_port
 from provisioning.actions.preparation import create_page_cache_job
 from provisioning.nodes.texts import render_vcl
 
@@ -13,10 +14,13 @@ WORDPRESS, DEAD = ("${s1_addr}", "${s1_port}"), ("127.0.0.1", "1")
 # With these, a page is too old for readers after TOO_OLD, as long as WordPress works.
 SHORT = {"lifetime_s": 0.05, "grace_s": 0.05}
 TOO_OLD = "delay 0.2"
+QUICK_COMPILER = "cc_command=exec gcc -fpic -shared -o %o %s"  # without optimisation, in a quarter of the time
 
 
 def run_script(*steps, replies=(), probes=False, before="", **values):
     """Run `steps` of visitors. WordPress must get exactly the requests of `replies`, on a connection each."""
+    port = find_free_port()
+    values["listener"] = ("127.0.0.1", port)
     vcl = render_vcl(JOB, "cache01", **{"replicas": [WORDPRESS] * 3, "lifetime_s": 600, **values})
     if not probes:  # they would take the replies
         vcl = re.sub(r"^ *\.probe = .*$", "", vcl, flags=re.MULTILINE)
@@ -26,7 +30,7 @@ def run_script(*steps, replies=(), probes=False, before="", **values):
 server s1 {{
 {exchanges}
 }} -start
-varnish v1 -arg "-a inside=127.0.0.1:0 -a tunnel=127.0.0.1:0" -vcl {{
+varnish v1 -arg "-a inside=127.0.0.1:0 -a tunnel=127.0.0.1:{port} -p '{QUICK_COMPILER}'" -vcl {{
 {vcl.replace("vcl 4.1;", "")}
 }} -start
 {chr(10).join(steps)}
@@ -66,7 +70,8 @@ def bypassed(*arguments, **options):
 def visit(url="/", *headers, label, body="page", status=200, method="GET", sends="", at="inside", gets=()):
     """A visitor must get this response."""
     host = [] if any(header.startswith("Host:") for header in headers) else ["Host: www.example.org"]
-    expected = [f"status == {status}", f"http.X-Cache == {label}", "http.X-Cache-Name == cache01", "http.Age >= 0"]
+    name = "cache01" if at == "inside" else "cache-1"
+    expected = [f"status == {status}", f"http.X-Cache == {label}", f"http.X-Cache-Name == {name}", "http.Age >= 0"]
     expected += [*([f'body == "{body}"'] if body is not None else []), *gets]
     return f"""client c1 -connect ${{v1_{at}_sock}} {{
 txreq -req {method} -url {{{url}}} {_options([*host, *headers])} {f'-body "{sends}"' if sends else ""}

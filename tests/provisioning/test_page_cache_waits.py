@@ -1,0 +1,79 @@
+"""The page cache with its real timers: old copies, a hanging WordPress, and slow visitors."""
+
+import time
+
+import pytest
+
+from common.page_cache import GRACE_S, LIFETIME_S
+from tests.support.cached_site import MIB, Page, run_sites
+
+pytestmark = pytest.mark.waits
+CONSENT = {"Cookie": "cookieyes-consent=a"}
+
+
+@pytest.fixture(scope="module")
+def create_site():
+    with run_sites() as create:
+        yield create
+
+
+@pytest.fixture
+def site(create_site):
+    return create_site()
+
+
+@pytest.fixture
+def old_site(site):
+    """Its front page is too old for readers while WordPress works."""
+    site.get()
+    time.sleep(LIFETIME_S + GRACE_S + 1)
+    site.requests.clear()
+    return site
+
+
+def test_readers_of_an_old_page_share_one_fetch_and_see_the_change(old_site):
+    old_site.slow_down(0.5, "new")
+    assert (old_site.crowd(50), len(old_site.requests)) == ({"new"}, 1)
+
+
+def test_hanging_wordpress_gets_one_fetch_and_then_no_guests(old_site):
+    old_site.slow_down(9, "late")
+    assert old_site.crowd(50) == {"public"}
+    assert (old_site.get("/", CONSENT).text, len(old_site.requests)) == ("public", 1)
+
+
+def test_guest_does_not_wait_for_a_hanging_wordpress(site):
+    site.get()
+    site.slow_down(5, "late")
+    assert site.get("/", CONSENT).text == "public"
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "visit"), [(12, ("/sitemap.xml",)), (65, ("/wp-admin/", {}, "POST", b"a=1"))], ids=["page", "import"]
+)
+def test_slow_response_is_made_once(site, delay_s, visit):
+    site.slow_down(delay_s, "done")
+    assert (site.get(*visit).text, len(site.requests)) == ("done", 1)
+
+
+def test_upload_survives_a_pause(site):
+    def send_slowly():
+        yield b"first"
+        time.sleep(7)
+        yield b"last"
+
+    site.wordpress = lambda request: Page(request.data.decode())
+    assert site.get("/wp-admin/", {"Content-Length": "9"}, "POST", send_slowly()).text == "firstlast"
+
+
+@pytest.mark.parametrize("path", ["/?download_file=7", "/wp-content/uploads/a.pdf", "/wp-admin/backup.php"])
+def test_slow_download_does_not_sit_in_memory(site, path):
+    if path.endswith(".php") and "transit_buffer" not in site.varnish.run("varnishadm param.show"):
+        pytest.skip("Varnish 7.1 keeps such a download in its limited transient storage")
+    site.wordpress = lambda _: Page([bytes(MIB)] * 96, headers={"Content-Length": str(96 * MIB)})
+    with site.connect() as connection:
+        connection.request("GET", path, headers={"Host": site.host, **CONSENT})
+        reply = connection.getresponse()
+        time.sleep(3)
+        assert int(site.varnish.run("varnishstat -1 -f SMA.Transient.g_bytes").split()[1]) < 8 * MIB
+        assert len(reply.read()) == 96 * MIB
