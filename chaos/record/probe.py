@@ -28,22 +28,24 @@ from typing import Annotated, ClassVar, Literal, NamedTuple
 import pymysql
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
+from chaos.record.browser import FILE_WITHIN_S, Visit, plan_visit
 from chaos.record.history import FROM_A_CDN, EventWriter, ProbeResult
 from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
 from common.cdn import explain_stored
 from common.cpu_priority import prioritize_thread
 from common.page import explain_incomplete_page
-from common.page_cache import BYPASS_HEADERS, REPLICA_HEADER, read_cache_label
+from common.page_cache import BYPASS_HEADERS, REPLICA_HEADER, CacheResult, read_cache_label
 
 CHUNK = 65536  # bytes to read at once
 IDLE_MAX_S = 1.0  # a server may close a connection that is idle for longer
 SOURCE_PORTS = range(10_000, 32_768)  # below the range that the kernel uses
 PORTS_TRIED = 100  # before a probe gives up
 # Source ports that may be used per second; then the range lasts for seven minutes. A drill needs 21, for the small file
-# and the front page; with a page cache 41.
+# and the front page; with a page cache 43.
 PORTS_PER_S = 50
 BYPASS_LINES = "".join(f"{name}: {value}\r\n" for name, value in BYPASS_HEADERS.items())
+OWN_HEADERS: Mapping[str, str] = {"User-Agent": "haproof"}
 
 
 class Response(NamedTuple):
@@ -122,6 +124,7 @@ class VisitorProbe(NetworkProbe):
 
     `past_cache`: the request asks a page cache for WordPress's own response, and a stored one is a failure.
     `only_stored`: any other response than a stored one is a failure.
+    `as_browser`: requests are those of `chaos.record.browser`, and some load one of `files` after their page.
     """
 
     model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")  # a page may have any encoding
@@ -131,10 +134,12 @@ class VisitorProbe(NetworkProbe):
     other_pages: Mapping[str, tuple[bytes, ...]] = {}
     past_cache: bool = False
     only_stored: bool = False
+    as_browser: bool = False
+    files: tuple[str, ...] = ()
     _turns: Iterator[int] = PrivateAttr(default_factory=count)  # its next() is atomic
 
     @abstractmethod
-    def request(self, path: str) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
         """Raises OSError and others without a response."""
 
     def fetch(self, path: str = "") -> tuple[int, bytes]:
@@ -152,11 +157,18 @@ class VisitorProbe(NetworkProbe):
     def observe(self) -> Observation:
         """Request the page whose turn it is."""
         pages = [(self.path, self.passages), *self.other_pages.items()]
-        path, passages = pages[next(self._turns) % len(pages)]
-        status, headers, body = self.request(path)
+        turn, began_s = next(self._turns), time.monotonic()
+        path, passages = pages[turn % len(pages)]
+        visit = plan_visit(turn, path, self.files) if self.as_browser else Visit(path, OWN_HEADERS)
+        status, headers, body = self.request(visit.path, visit.headers)
         why = explain_incomplete_page(status, body, passages) if self.whole_page or status != http.client.OK else ""
         problem = self._explain_wrong_source(headers) or (f"{why} at {path}" if why and path != self.path else why)
         cache, age_s = (label.machine, label.age_s) if (label := read_cache_label(headers)) else ("", 0)
+        if self.as_browser and label and label.result is CacheResult.BYPASS:
+            cache = ""  # WordPress's own page does not show that the cache has a fresh one
+        if visit.file and not problem and time.monotonic() - began_s < FILE_WITHIN_S:
+            status = self.request(visit.file, {**visit.headers, "Accept": "*/*"}).status
+            problem = "" if status == http.client.OK else f"HTTP {status} at {visit.file}"
         return Observation(problem, status, cache, headers.get(REPLICA_HEADER.lower(), ""), age_s)
 
     def _explain_wrong_source(self, headers: Mapping[str, str]) -> str:
@@ -208,11 +220,11 @@ class PageProbe(VisitorProbe):
                     raise
         raise OSError(errno.EADDRINUSE, f"{PORTS_TRIED} ports in a row are in use on this machine")
 
-    def request(self, path: str) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
         """With HTTP/1.0, the body comes as it is, and ends with the connection."""
         # http.client takes three times the processor time, which the target may need.
-        headers = f"Host: {self.authority or self.host}\r\nUser-Agent: haproof\r\n{BYPASS_LINES * self.past_cache}"
-        request = f"GET {path} HTTP/1.0\r\n{headers}\r\n"
+        fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items()) + BYPASS_LINES * self.past_cache
+        request = f"GET {path} HTTP/1.0\r\nHost: {self.authority or self.host}\r\n{fields}\r\n"
         try:
             connection = self._connect()
         except (BlockingIOError, TimeoutError) as error:
@@ -245,7 +257,7 @@ class UrlProbe(PageProbe):
     def _context(self) -> ssl.SSLContext:
         return ssl.create_default_context(cadata=self.ca or None)
 
-    def request(self, path: str) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
         """Over a new connection. Some caches ignore cookies, and others queries, so `past_cache` sends both."""
         with closing(http.client.HTTPConnection(self.host, self.port)) as connection:
             try:
@@ -255,11 +267,11 @@ class UrlProbe(PageProbe):
             connection.sock.settimeout(self.timeout_s)
             if self.is_encrypted:
                 connection.sock = self._context.wrap_socket(connection.sock, server_hostname=self.host)
-            headers = {"Host": self.authority, "User-Agent": "haproof", "Connection": "close"}
+            sent = {"Host": self.authority, **headers, "Connection": "close"}
             if self.past_cache:
-                headers |= {**BYPASS_HEADERS, "Cache-Control": "no-cache"}
+                sent |= {**BYPASS_HEADERS, "Cache-Control": "no-cache"}
                 path += f"{'&' if '?' in path else '?'}haproof={secrets.token_hex(6)}"
-            connection.request("GET", path, headers=headers)
+            connection.request("GET", path, headers=sent)
             reply = connection.getresponse()
             return Response.of(reply, reply.read())
 
@@ -344,10 +356,10 @@ class PublicPageProbe(VisitorProbe, KeepAliveProbe):
     kind: Literal["public-page"] = "public-page"
     name: str
 
-    def request(self, path: str) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
         """Over a connection that is kept."""
-        headers = {"User-Agent": "haproof", **(BYPASS_HEADERS if self.past_cache else {})}
-        return Response.of(*self._exchange("GET", path, "", headers, self.name))
+        sent = {**headers, **(BYPASS_HEADERS if self.past_cache else {})}
+        return Response.of(*self._exchange("GET", path, "", sent, self.name))
 
 
 class SqlProbe(ServiceProbe):

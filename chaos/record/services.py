@@ -5,12 +5,14 @@ import json
 import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
 
 from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from chaos.drills import ORIGIN, PUBLIC_LONG_TIMEOUT, READER_OF
 from chaos.faults.selection import RoleSnapshot
+from chaos.record.browser import list_files
 from chaos.record.ledger import DrillData
 from chaos.record.probe import (
     AnyProbe,
@@ -191,27 +193,31 @@ def create_cache_probes(
 
 
 def create_reader_probe(pages: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
-    """A reader without cookies of those of `pages` that the cache stores; raises DeadlineExceeded without the first."""
+    """A browser for the cached ones of `pages` and of their files; raises DeadlineExceeded without the first."""
     reader = {**pages.model_dump(), "service": READER_OF[pages.service], "past_cache": False}
     strict = type(pages).model_validate({**reader, "only_stored": True})
 
-    def await_stored(path: str, timeout_s: float) -> None:
-        def is_stored() -> bool:
+    def await_stored(path: str, timeout_s: float) -> bytes:
+        def fetch_stored() -> tuple[int, bytes]:
             try:
-                strict.fetch(path)
+                return strict.fetch(path)
             except (OSError, HTTPException) as error:
                 raise NotYet(str(error)) from error
-            return True
 
-        poll(f"the page {path} in the page cache at {pages.host}", is_stored, timeout_s=timeout_s, interval_s=0.2)
+        what = f"the page {path} in the page cache at {pages.host}"
+        status, body = poll(what, fetch_stored, timeout_s=timeout_s, interval_s=0.2)
+        return body if status == HTTPStatus.OK else b""
 
-    await_stored(pages.path, 2 * PAGE_TIMEOUT_S)
-    stored = {}
-    for path, passages in pages.other_pages.items():
+    def is_stored(path: str) -> bool:
         with suppress(DeadlineExceeded):
-            await_stored(path, STORED_WITHIN_S)
-            stored[path] = passages
-    return type(pages).model_validate({**reader, "other_pages": stored, "interval_s": CACHE_INTERVAL_S})
+            return bool(await_stored(path, STORED_WITHIN_S))
+        return False
+
+    host = pages.name if isinstance(pages, PublicPageProbe) else pages.authority or pages.host
+    files = list_files(host, pages.path, await_stored(pages.path, 2 * PAGE_TIMEOUT_S))
+    reader["files"] = tuple(filter(is_stored, files))
+    reader["other_pages"] = {path: passages for path, passages in pages.other_pages.items() if is_stored(path)}
+    return type(pages).model_validate({**reader, "as_browser": True, "interval_s": CACHE_INTERVAL_S})
 
 
 def learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
