@@ -18,8 +18,10 @@ BOOTING_INTERVAL_S, BOOTED_INTERVAL_S = 0.5, 2.0
 FACTOR_MIN = 0.05
 GROWTH_MAX = 2.0  # of the weight in one interval
 RESERVE = 0.5  # of an equal share of this computer's processors
-STARTED_AFTER_IDLE_S = 3.0
-BOOTED_AFTER_LAST_START_S, BOOT_MAX_S = 30.0, 180.0
+# The reserve grows by its first size in this time: a node needs some 20 s of CPU time, and Kubernetes has timeouts.
+RESERVE_STEP_S = 20.0
+STARTED_AFTER_IDLE_S, START_MAX_S = 3.0, 10.0
+BOOTED_AFTER_LAST_START_S, BOOT_MAX_S = 30.0, 120.0
 
 
 @dataclass(frozen=True)
@@ -42,8 +44,8 @@ class Activity:
 class Boot:
     """One boot of a guest. `factor` is the part of its weight that the guest should have now.
 
-    A guest that is idle for a while after the start of a service may already serve, and others may wait for it. It has
-    its whole weight until it starts the next one.
+    Soon after the start of a service, and sooner if it is idle, a guest may already serve, and others may wait for it.
+    It then has its whole weight until it starts the next one.
     """
 
     def __init__(self, first: Activity) -> None:
@@ -52,22 +54,25 @@ class Boot:
         self._last = first
         self._began_s = self._last_start_s = first.at_s
         self._idle_s = 0.0
+        self._may_serve = False
 
     def update(self, now: Activity, reserve_cores: float) -> None:
         """Set `factor` and `is_over` by what the guest has done since the last call."""
         last, self._last = self._last, now
         elapsed_s, used_s = now.at_s - last.at_s, now.used_s - last.used_s
         if now.services - last.services:
-            if self._idle_s >= STARTED_AFTER_IDLE_S:
+            if self._may_serve:
                 self.factor = FACTOR_MIN
             self._last_start_s, self._idle_s = now.at_s, 0.0
         else:
             self._idle_s += max(0.0, elapsed_s - used_s - (now.waited_s - last.waited_s))
         self.is_over = now.at_s >= min(self._last_start_s + BOOTED_AFTER_LAST_START_S, self._began_s + BOOT_MAX_S)
-        if self.is_over or self._idle_s >= STARTED_AFTER_IDLE_S:
+        self._may_serve = self._idle_s >= STARTED_AFTER_IDLE_S or now.at_s >= self._last_start_s + START_MAX_S
+        if self.is_over or self._may_serve:
             self.factor = 1.0
         else:
-            growth = min(GROWTH_MAX, reserve_cores * elapsed_s / used_s) if used_s > 0 else GROWTH_MAX
+            reserve_s = reserve_cores * elapsed_s * (1 + (now.at_s - self._began_s) / RESERVE_STEP_S)
+            growth = min(GROWTH_MAX, reserve_s / used_s) if used_s > 0 else GROWTH_MAX
             self.factor = min(1.0, max(FACTOR_MIN, self.factor * growth))
 
 

@@ -33,21 +33,28 @@ class Guest:
         return self.boot.factor
 
 
-@pytest.mark.parametrize(("used", "waited"), [(1.8, 0.0), (0.2, 0.8)])
+@pytest.mark.parametrize(("used", "waited"), [(1.8, 0.0), (0.3, 0.7)])
 def test_busy_boot_has_the_lowest_weight(used: float, waited: float) -> None:
-    assert Guest().run(25, used, waited) == FACTOR_MIN
+    assert Guest().run(25, used, waited, starts=True) == FACTOR_MIN
 
 
-def test_boot_on_a_saturated_computer_gets_its_reserve_and_no_more() -> None:
+def test_guest_that_is_busy_with_visitors_gets_its_whole_weight() -> None:
     guest = Guest()
-    for _ in range(10):
-        used = 2 * guest.boot.factor / (guest.boot.factor + 10)  # two cores, and ten others that want them
-        guest.run(1, used, 1 - used)
-    assert used == pytest.approx(RESERVE_CORES, rel=0.01)
+    assert guest.run(9, 0.3, 0.7) == FACTOR_MIN
+    assert guest.run(1, 0.3, 0.7) == 1
+
+
+@pytest.mark.parametrize(("seconds", "cores"), [(10, 0.15), (20, 0.2), (60, 0.4)])
+def test_boot_on_a_saturated_computer_gets_a_growing_reserve(seconds: int, cores: float) -> None:
+    guest = Guest()
+    for _ in range(seconds):
+        used = 2 * guest.boot.factor / (guest.boot.factor + 3)  # two cores, and three others that want them
+        guest.run(1, used, 1 - used, starts=True)
+    assert used == pytest.approx(cores, rel=0.05)
 
 
 def test_starved_boot_gets_no_more_than_the_declared_weight() -> None:
-    assert Guest().run(10, 0.0, 1.0) == 1
+    assert Guest().run(9, 0.0, 1.0) == 1
 
 
 def test_guest_serves_with_its_whole_weight_until_it_starts_a_pod() -> None:
@@ -60,7 +67,8 @@ def test_guest_serves_with_its_whole_weight_until_it_starts_a_pod() -> None:
 @pytest.mark.parametrize(("starts", "seconds"), [(False, 30), (True, int(BOOT_MAX_S))])
 def test_boot_of_a_guest_that_is_never_idle_ends(starts: bool, seconds: int) -> None:
     guest = Guest()
-    assert (guest.run(seconds - 1, 1.0, starts=starts), guest.boot.is_over) == (FACTOR_MIN, False)
+    guest.run(seconds - 1, 1.0, starts=starts)
+    assert not guest.boot.is_over
     assert (guest.run(1, 1.0, starts=starts), guest.boot.is_over) == (1, True)
 
 
