@@ -1,6 +1,7 @@
 """Estimates whether this computer has the CPU time for the drills of an environment.
 
-Computers are compared in reference cores: one of them takes REFERENCE_S for `_work`.
+Computers are compared in reference cores: one of them takes REFERENCE_S for `_work`, as a virtual core of an
+AMD EPYC with 2.45 GHz does.
 """
 
 import json
@@ -14,19 +15,19 @@ from environments.model import Environment
 from environments.roles import Role
 
 REFERENCE_S = 0.010
-ROUNDS = 25
+ROUNDS = 75
 # Reference cores that are in use during a drill; `python -m tests.benchmarks.cpu_shares` measures them.
 CORES_OF_ROLE = {
-    Role.CONTROL_PLANE: 0.15,
-    Role.WORKER: 0.05,
-    Role.NDB_MANAGEMENT: 0.02,
+    Role.CONTROL_PLANE: 0.18,
+    Role.WORKER: 0.08,
+    Role.NDB_MANAGEMENT: 0.03,
     Role.NDB_DATA: 0.06,
     Role.NDB_SQL: 0.04,
-    Role.NFS: 0.03,
+    Role.NFS: 0.04,
     Role.TUNNEL: 0.02,
 }
-CORES_OF_DRILL = 0.5  # haproof, the lab's emulations, and WordPress: the same with any number of machines
-BUSY_MAX = 0.8  # the rest is for machines that boot, and for the requests that waited during an outage
+CORES_OF_DRILL = 0.8  # haproof, the lab's emulations, and WordPress: the same with any number of machines
+BUSY_MAX = 0.85  # the rest is for machines that boot, and for the requests that waited during an outage
 
 
 @dataclass(frozen=True)
@@ -38,7 +39,7 @@ class Processors:
 
 
 def measure_processors() -> Processors:
-    """Measure for a fraction of a second. It counts CPU time, so other programs change the result little."""
+    """Measure for about a second. It counts CPU time, so other programs change the result little."""
     took_s = []
     for _ in range(ROUNDS):
         began_s = time.thread_time()
