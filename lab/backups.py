@@ -14,6 +14,8 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, JSONResponse, Response
 from starlette.routing import Route
 
+from lab.daemon.web_server import WebServer
+
 PORT = 8100
 TYPES = ("data", "keys", "locks", "snapshots", "index")
 NAME = re.compile(r"[0-9a-f]{64}")
@@ -77,7 +79,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with socket.socket(fileno=arguments.fd) as listening:
         config = uvicorn.Config(create_app(arguments.folder), log_level="warning", access_log=False)
-        uvicorn.Server(config).run(sockets=[listening])
+        WebServer(config).run(sockets=[listening])
 
 
 if __name__ == "__main__":

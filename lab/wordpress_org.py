@@ -18,6 +18,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from lab.daemon.web_server import WebServer
+
 # WordPress downloads nothing from private or documentation addresses. This one is of the AS112 sink (RFC 7534); in the
 # lab's network, which has no route out, it is a local address.
 ADDRESS, PORT = "192.175.48.80", 80
@@ -82,7 +84,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with socket.socket(fileno=arguments.fd) as listening:
         config = uvicorn.Config(create_app(arguments.source), log_level="warning", access_log=False)
-        uvicorn.Server(config).run(sockets=[listening])
+        WebServer(config).run(sockets=[listening])
 
 
 if __name__ == "__main__":

@@ -16,7 +16,8 @@ FIRST_NIC = 18  # on Proxmox VE, the first virtio NIC of a VM is ens18, the seco
 POWEROFF_SIGNAL = signal.SIGRTMIN + 3  # systemd(1): halt; `lxc-stop` sends the same signal
 CA_CERTIFICATE = "/usr/local/share/ca-certificates/haproof-lab.crt"
 DEFAULT_NAME_SERVERS = (str(NAME_SERVER),)  # for guests that declare none
-LXCFS_FILES = ("meminfo", "stat", "uptime")
+# Not stat: each data node of NDB reads it 20 times a second, and would wait for lxcfs each time.
+LXCFS_FILES = ("meminfo", "uptime")
 
 
 def guest_interface_name(nic: Nic) -> str:
