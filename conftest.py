@@ -46,6 +46,8 @@ pytest_plugins = [
     "steps.drift",
     "steps.site.people",
     "steps.outlook.restart",
+    "steps.outlook.connections",
+    "steps.outlook.peers",
     "steps.outlook.replicas",
     "steps.outlook.database",
     "steps.outlook.supplies",

@@ -26,6 +26,17 @@ Feature: Faults that wait
     Scenario: The database runs with the settings of its next start
       Then no setting of an SQL node differs from its configuration file, now or at its next start
 
+  Rule: No firewall rule or edit of one machine waits for the next failure
+
+    @acceptance @nodes
+    Scenario: Every part could connect again
+      Given all declared machines
+      Then each of them can open the connections that it needs after a restart
+
+    @acceptance @nodes
+    Scenario: Peers run with the same settings
+      Then each machine runs with the same settings as the others of its role
+
   Rule: Only the environment and the site itself change the site
 
     @acceptance @site

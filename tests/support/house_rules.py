@@ -30,6 +30,8 @@ WITHOUT_PROMISE = {
     "Nothing undeclared changes the site's replicas",
     "Nothing undeclared changes the site's data",
     "Nothing has run out",
+    "Every part could connect again",
+    "Peers run with the same settings",
 }
 MANNERS = frozenset({"acceptance", "disruptive", "drill"})
 MUTABLE = (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp)

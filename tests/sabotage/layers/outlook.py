@@ -12,6 +12,7 @@ from tests.sabotage.mutation import Mutation, TargetChange, combine_changes, ren
 
 worker, file_server = select(Role.WORKER, 1), select(Role.NFS)
 KUBELET_FLAGS, KUBELET_CONFIG = "/etc/default/kubelet", "/var/lib/kubelet/config.yaml"
+RESTART_KUBELET = "systemctl restart kubelet; until ss -Hltn sport = 10250 | grep -q .; do sleep 0.2; done"
 SET_LOGGING = "SET sql_mode = ''; ALTER TABLE wordpress.wp_comments ALGORITHM=COPY, COMMENT='NDB_TABLE=NOLOGGING={}'"
 LIMITS = {
     "apiVersion": "v1",
@@ -56,6 +57,29 @@ MUTATIONS = (
         ("Every machine would find its data after a reboot",),
         "/etc/fstab: .*/dev/sabotage",
         run_on(worker, "echo '/dev/sabotage /mnt ext4 defaults 0 2' >> /etc/fstab", "sed -i /sabotage/d /etc/fstab"),
+    ),
+    Mutation(
+        "new-connections-of-a-data-node-dropped",
+        ("Every part could connect again",),
+        "^srvdbm02: expected a new connection to NDB's management server on srvdbm-mgm01 .*no response$",
+        run_on(
+            select(Role.NDB_DATA, 1),
+            "nft add table inet sabotage; nft add chain inet sabotage out '{ type filter hook output priority 0; }'; "
+            "nft add rule inet sabotage out 'tcp dport 1186 tcp flags & (syn | ack) == syn drop'",
+            "nft add table inet sabotage; nft delete table inet sabotage",
+        ),
+        may=("P5", "P12", "M3"),
+    ),
+    Mutation(
+        "timer-of-one-kubelet",
+        ("Peers run with the same settings",),
+        "srvk8s-worker02: expected kubelet nodeLeaseDurationSeconds = .* as on srvk8s-worker01 .*, found 44",
+        combine_changes(
+            run_on(worker, "true", RESTART_KUBELET),
+            edit_file(KUBELET_CONFIG, "/^nodeLeaseDurationSeconds:/d; 1i nodeLeaseDurationSeconds: 44"),
+            run_on(worker, RESTART_KUBELET, "true"),
+        ),
+        may=("P2", "P3", "P4", "P7", "P9", "P10", "P12", "P13"),  # its Pods are not Ready for a moment
     ),
     Mutation(
         "no-room-for-a-replica",
