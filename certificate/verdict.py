@@ -18,19 +18,22 @@ class Rules(IntEnum):
 
     STEPS_DECIDE = 1  # a scenario read parts of its drill's result, and one power cut was enough for a promise
     DRILLS_DECIDE = 2  # a scenario repeats its drill's result, and every core drill is needed
+    EFFECTS_SEEN = 3  # a fault must be seen to take effect, and a recovery must last
 
     @property
     def warning(self) -> str:
         """What a reader of a certificate must know about these rules; empty for the current ones."""
-        if self is Rules.STEPS_DECIDE:
-            return (
-                "This certificate follows earlier rules, which could certify a target although a drill had failed or a "
-                "core drill was missing. Certify the target again."
-            )
-        return ""
+        flaw = {
+            Rules.STEPS_DECIDE: "a drill had failed or a core drill was missing",
+            Rules.DRILLS_DECIDE: "a fault had no effect or errors went on after it",
+        }.get(self, "")
+        return flaw and (
+            f"This certificate follows earlier rules, which could certify a target although {flaw}. "
+            "Certify the target again."
+        )
 
 
-CURRENT_RULES = Rules.DRILLS_DECIDE
+CURRENT_RULES = Rules.EFFECTS_SEEN
 
 
 class Outcome(StrEnum):

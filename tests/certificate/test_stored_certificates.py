@@ -1,4 +1,4 @@
-"""Certificates that earlier versions signed: the code of format 1 and of format 2 wrote the samples."""
+"""Certificates that earlier versions signed: the code of each format wrote its sample."""
 
 import json
 import shutil
@@ -21,6 +21,7 @@ WARNING = "Warning: This certificate follows earlier rules, which could certify 
     [
         ("certificate-1", "2 of 2 promises tested, 1 failed by design: P1"),
         ("certificate-2", "2 of 3 promises tested, 1 failed by design: P1, 1 not tested: M1"),
+        ("certificate-3", "2 of 3 promises tested, 1 failed by design: P1, 1 not tested: M1"),
     ],
 )
 def test_stored_certificate_verifies_and_keeps_its_verdict_with_a_warning(name, summary):
@@ -39,7 +40,10 @@ def test_missing_core_drill_counts_only_under_the_current_rules():
         update={"scenarios": (*stored.scenarios, stored.scenarios[0].model_copy(update=changes))}
     )
     outcomes = [record.model_copy(update={"rules": rules}).with_computed_verdicts().outcome for rules in Rules]
-    assert (stored.rules, outcomes) == (Rules.STEPS_DECIDE, [Outcome.LIMITED, Outcome.INCONCLUSIVE])
+    assert (stored.rules, outcomes) == (
+        Rules.STEPS_DECIDE,
+        [Outcome.LIMITED, Outcome.INCONCLUSIVE, Outcome.INCONCLUSIVE],
+    )
 
 
 def test_certificate_with_later_rules_is_refused(tmp_path):

@@ -34,7 +34,9 @@ from provisioning.target.state import State
 
 SAMPLES = Path(__file__).parents[1] / "samples"
 NEWER, UPGRADE = FORMAT + 1, "upgrade haproof"
-each_format = pytest.mark.parametrize("folder", [SAMPLES / "format-1", SAMPLES / "format-2"], ids=["1", "2"])
+each_format = pytest.mark.parametrize(
+    "folder", [SAMPLES / f"format-{number}" for number in range(1, FORMAT)], ids=lambda folder: folder.name
+)
 
 
 @each_format
@@ -54,6 +56,10 @@ def test_lab_of_format_1_opens_with_the_lines_that_its_error_names(tmp_path, cap
     (tmp_path / "lab.toml").write_text(re.sub(r'(Release\.key")', rf'\1, key_sha256 = "{"0" * 64}"', old.read_text()))
     assert [str(network) for network in load_environment(tmp_path / "lab.toml").nfs.clients] == ["172.31.0.0/24"]
     assert "nfs.clients should be a list" in caplog.text
+
+
+def test_lab_of_format_3_opens():
+    assert len(load_environment(SAMPLES / "format-3/lab.toml").machines) == 11
 
 
 def test_lab_of_format_2_opens():
