@@ -1,5 +1,6 @@
 """Runs a drill: wait for a steady target, inject faults under load, undo them, wait for recovery; record everything."""
 
+import gc
 import shlex
 import subprocess
 import time
@@ -190,6 +191,8 @@ class DrillRun:
         Raises DrillNotStarted and NotTested before anything is changed, and HistoryError and HealFailed.
         """
         with ExitStack() as exit_stack, LINE.showing(follow_record(self.folder)):
+            gc.freeze()  # else each large response of the API makes the collector visit all objects of this process
+            exit_stack.callback(gc.unfreeze)
             processes = {
                 "writes": exit_stack.enter_context(
                     start_recorder("chaos.record.workload", self.folder / "writes.jsonl")

@@ -6,6 +6,7 @@ no secret is in a process list.
 """
 
 import argparse
+import gc
 import os
 import signal
 import subprocess
@@ -64,6 +65,7 @@ def run_recorder(
     if not (line := listen(sys.stdin, stop)):
         return 0  # the drill ended before it sent a plan
     plan = plan_type.model_validate_json(line)
+    gc.freeze()  # a collection of all modules would delay requests
     try:
         event_writer = EventWriter.into(file)
         work(plan, event_writer, stop)
