@@ -25,7 +25,7 @@ def list_unrecovered(events: Iterable[Event], services: Collection[str], since_s
 
 def check_recovery(history: History, probes: Mapping[str, Sequence[ProbeResult]]) -> dict[str, Finding]:
     """A finding for each service that did not work at the end of a round; a round that was cut short has none."""
-    findings = {}
+    findings: dict[str, Finding] = {}
     for phase, following in pairwise(history.select(Phase)):
         if phase.name != "afterwards":
             continue

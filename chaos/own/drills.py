@@ -137,7 +137,7 @@ def _read_selector(step: WrittenStep, word: str, roles: RoleSnapshot) -> str:
     return selectors[word]
 
 
-def describe_own_drills(drills: Sequence[OwnDrill], environment: Environment | OwnSite) -> Iterator[str]:
+def describe_own_drills(drills: Sequence[OwnDrill], environment: Environment) -> Iterator[str]:
     """The lines of a plan: what each drill would do, and what in the environment file is in its way."""
     if drills:
         yield f"Your own drills, which run with --chaos {environment.name}:"

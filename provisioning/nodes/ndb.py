@@ -12,7 +12,6 @@ from provisioning.nodes.texts import SQL_PACKAGES, connect_string, digest, membe
 
 CONFIG = "/etc/mysql/ndb-config.ini"
 SQL_CONFIG = "/etc/mysql/haproof.cnf"
-# Named as MySQL's own apt repository names them.
 
 
 def prepare_management(job: Job, node: NodeJob) -> None:
