@@ -16,11 +16,12 @@ from provisioning.session import Session
 
 BEFORE_S, AFTER_S = 15.0, 10.0  # a cause comes before the failure, and may be logged after it
 TIMEOUT_S, LINES_MAX = 30.0, 100
-# kubelet, containerd and keepalived log everything with one priority, so the text decides, too.
+# kubelet, containerd and keepalived log everything with one priority, so the text decides, too. Of lines that differ
+# only in their numbers, the first three are kept.
 JOURNAL = """
 show() {{ journalctl --since @{since:.0f} --until @{until:.0f} --utc -q --no-pager --no-hostname -o short-iso "$@"; }}
 {{ show -p warning; show | grep -iE 'error|fail|timed out|Entering [A-Z]+ STATE|: [EWF][0-9]{{4}} '; }} |
-  grep -v ' sudo\\[' | sort -u | head -n {lines}
+  grep -v ' sudo\\[' | sort -u | awk '{{ text = $0; gsub(/[0-9]+/, "", text) }} ++seen[text] <= 3' | head -n {lines}
 """
 Events = Sequence[Mapping[str, Any]]
 
