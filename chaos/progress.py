@@ -84,8 +84,9 @@ def follow_record(folder: Path) -> Callable[[], Status]:
     tails, failures = (Tail(folder / FILE), Tail(folder / "probes.jsonl")), CurrentFailures()
 
     def status() -> Status:
+        now_s = time.monotonic()  # on a busy computer, the reading may take longer than RECENT_S
         for tail in tails:
             failures.read(tail.read())
-        return Status("", failures.describe(time.monotonic()))
+        return Status("", failures.describe(now_s))
 
     return status
