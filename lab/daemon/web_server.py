@@ -22,6 +22,7 @@ class WebServer(uvicorn.Server):
 
     @should_exit.setter
     def should_exit(self, value: bool) -> None:
+        """Also ends the wait of the main loop."""
         self._should_exit = value
         if value and self._wake_up:
             with suppress(RuntimeError):  # it has stopped, and its event loop is closed
