@@ -17,7 +17,7 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos import __main__ as commands
-from chaos.evaluation import drill, report
+from chaos.evaluation import readings, report
 from chaos.evaluation.outages import find_all_outages
 from chaos.faults import healer
 from chaos.faults.journal import HealFailed, Journal, PendingHeal
@@ -119,7 +119,7 @@ def folder(tmp_path: Path) -> Path:
 FAIL = Mock(side_effect=KeyError("no such service"))
 
 
-@pytest.mark.parametrize(("module", "function"), [(drill, find_all_outages), (commands, report.print_result)])
+@pytest.mark.parametrize(("module", "function"), [(readings, find_all_outages), (commands, report.print_result)])
 def test_failed_evaluation_is_inconclusive_with_reason(
     module: ModuleType, function: FunctionType, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
