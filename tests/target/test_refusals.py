@@ -37,7 +37,8 @@ def test_wrong_token_stops_build_with_clear_error(tmp_path: Path) -> None:
 def test_missing_image_stops_build_with_clear_error(tmp_path: Path) -> None:
     result = build(write_variant(tmp_path, {"debian-12-genericcloud-amd64.raw": "none.raw"}))
     assert result.returncode == 1
-    assert "stopped at “template”" in result.stderr
+    assert "stopped at “hypervisor checked”" in result.stderr
+    assert "hypervisor.template.image_url" in result.stderr
     assert "none.raw" in result.stderr
 
 
