@@ -18,6 +18,7 @@ from provisioning.clients.ssh import Unreachable
 from provisioning.session import Session
 
 INTERVAL_S, RECONNECT_S = 2.0, 6.0
+LOGIN_INTERVAL_S = 0.2  # logins to all machines at once would delay the first probes on a small computer
 FILES = (
     "/proc/stat",
     *(f"/proc/pressure/{resource}" for resource in ("cpu", "io", "memory")),
@@ -106,7 +107,10 @@ def record_pressure(commands: Mapping[str, Sequence[str]], record: Record) -> It
     """Record while the block runs. A machine has no events while its command fails."""
     stop = threading.Event()
     threads = [background.start(partial(_follow_this_computer, record, stop))]
-    threads += [background.start(partial(_follow_machine, *item, record, stop)) for item in commands.items()]
+    threads += [
+        background.start(partial(_follow_machine, name, command, record, stop, number * LOGIN_INTERVAL_S))
+        for number, (name, command) in enumerate(commands.items())
+    ]
     try:
         yield
     finally:
@@ -121,16 +125,15 @@ def _follow_this_computer(record: Record, stop: threading.Event) -> None:
         record(last.since(earlier))
 
 
-def _follow_machine(name: str, command: Sequence[str], record: Record, stop: threading.Event) -> None:
+def _follow_machine(name: str, command: Sequence[str], record: Record, stop: threading.Event, after_s: float) -> None:
     """Connects again only to a machine that has answered: repeated logins that fail may get this computer banned."""
     has_answered = False
-    while not stop.is_set():
+    while not stop.wait(RECONNECT_S if has_answered else after_s):
         for pressure in _read_machine(name, command, stop):
             has_answered = True
             record(pressure)
         if not has_answered:
             return
-        stop.wait(RECONNECT_S)
 
 
 def _read_machine(name: str, command: Sequence[str], stop: threading.Event) -> Iterator[Pressure]:
