@@ -253,12 +253,15 @@ def _mark_nic(folder: GuestFolder, host_interface: str, up: bool) -> None:
 
 
 def find_disk_mounts(mountinfo: str) -> list[str]:
-    """The first mount point of each ext4 file system in the text of /proc/PID/mountinfo."""
+    """The first writable mount point of each ext4 file system in the text of /proc/PID/mountinfo.
+
+    The guest's /proc/pressure is a read-only directory of this computer's own disk.
+    """
     directories: dict[str, str] = {}
     for line in mountinfo.splitlines():
         fields, _, source = line.partition(" - ")
-        _, _, device, _, directory, *_ = fields.split()
-        if source.startswith("ext4 "):
+        _, _, device, _, directory, options, *_ = fields.split()
+        if source.startswith("ext4 ") and "ro" not in options.split(","):
             directories.setdefault(device, directory.replace("\\040", " "))
     return list(directories.values())
 

@@ -324,6 +324,7 @@ def test_find_disk_mounts_returns_the_first_mount_of_each_disk() -> None:
         "32 22 0:4 / /run rw - tmpfs tmpfs rw\n"
     )
     assert find_disk_mounts(text) == ["/", "/var/log"]
+    assert find_disk_mounts("71 63 254:0 /run/lab/pressure /proc/pressure ro,relatime - ext4 /dev/vda rw") == []
 
 
 def test_stopped_guest_rejects_commands(paths: Paths) -> None:
