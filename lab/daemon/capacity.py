@@ -1,7 +1,7 @@
 """Estimates whether this computer has the CPU time for the drills of an environment.
 
 Computers are compared in reference cores: one of them takes REFERENCE_S for `_work`, as a virtual core of an
-AMD EPYC with 2.45 GHz does.
+AMD EPYC with 2.45 GHz does while all of its cores are busy.
 """
 
 import json
@@ -9,6 +9,7 @@ import os
 import statistics
 import time
 import zlib
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 
 from environments.model import Environment
@@ -39,13 +40,22 @@ class Processors:
 
 
 def measure_processors() -> Processors:
-    """Measure for about a second. It counts CPU time, so other programs change the result little."""
+    """Measure for about a second, on all cores at once: two virtual cores may be threads of one.
+
+    It counts CPU time, so other programs change the result little.
+    """
+    count = len(os.sched_getaffinity(0))
+    with ProcessPoolExecutor(count) as pool:
+        return Processors(count, REFERENCE_S / statistics.median(pool.map(_time_work_s, [ROUNDS] * count)))
+
+
+def _time_work_s(rounds: int) -> float:
     took_s = []
-    for _ in range(ROUNDS):
+    for _ in range(rounds):
         began_s = time.thread_time()
         _work()
         took_s.append(time.thread_time() - began_s)
-    return Processors(len(os.sched_getaffinity(0)), REFERENCE_S / statistics.median(took_s))
+    return statistics.median(took_s)
 
 
 def _work() -> None:
