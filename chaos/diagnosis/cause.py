@@ -248,7 +248,13 @@ class Analysis:
             full = [c for c in causes if c.machine and self.checks.inside.get(c.machine.name, MachineReport()).full]
             start = f"The site works for visitors, but editors {trace.editors}"
             return _conclude(SiteState.REDUCED, start, [*writes, *full], causes)
-        return self._conclude_working(causes or _select_certain(trace.pages))
+        return self._conclude_working(causes or _select_certain(trace.pages) or list(self._find_failed_visit()))
+
+    def _find_failed_visit(self) -> Iterator[Cause]:
+        """An error page is a result, even if no part explains it: only some requests may get it."""
+        state = self.checks.states["site"]
+        if state != HEALTHY_STATE and not state.startswith(NO_RESPONSE):
+            yield Cause(f"a request to {self.environment.wordpress.vip} failed ({state}), and no cause was found", ())
 
     def _conclude_working(self, causes: Sequence[Cause]) -> Conclusion:
         if causes:

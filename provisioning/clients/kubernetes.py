@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
+from http import HTTPStatus
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
@@ -114,7 +115,7 @@ class Cluster:
         for document in documents:
             try:
                 current = read_live(dynamic, document)
-                wanted = apply_one(dynamic, document, dry_run=True)
+                wanted = preview(dynamic, document, current)
             except (ResourceNotFoundError, DynamicApiError):
                 lines.append(f"apply {describe(document)}")
                 continue
@@ -196,6 +197,27 @@ def apply_one(dynamic: DynamicClient, document: dict[str, Any], *, dry_run: bool
         **extra,
     )
     return dict(applied.to_dict())
+
+
+def preview(dynamic: DynamicClient, document: dict[str, Any], current: dict[str, Any]) -> dict[str, Any]:
+    """What applying `document` would make of `current`; raises DynamicApiError if the API rejects it.
+
+    A dry run fails while a webhook cannot be reached. That is no difference, so the declared values are compared.
+    """
+    try:
+        return apply_one(dynamic, document, dry_run=True)
+    except DynamicApiError as error:
+        if error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise
+        return dict(_overlay(current, document))
+
+
+def _overlay(current: Any, declared: Any) -> Any:
+    if isinstance(current, dict) and isinstance(declared, dict):
+        return current | {key: _overlay(current.get(key), value) for key, value in declared.items()}
+    if isinstance(current, list) and isinstance(declared, list) and len(current) == len(declared):
+        return list(map(_overlay, current, declared))
+    return declared
 
 
 def remove_server_fields(document: dict[str, Any]) -> dict[str, Any]:

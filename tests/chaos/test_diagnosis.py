@@ -162,6 +162,12 @@ def test_unknown_error_is_quoted_without_a_command_and_stays_text(conclude):
     ]
 
 
+def test_error_page_without_a_cause_is_no_unfinished_check():
+    answer = analyze(change_checks(HEALTHY, {"site": "HTTP 500"}))
+    assert (answer.site, answer.commands) == (SiteState.REDUCED, ())
+    assert answer.sentence.endswith("a request to 172.31.0.100 failed (HTTP 500), and no cause was found.")
+
+
 def test_check_that_hangs_is_neither_healthy_nor_a_cause(conclude):
     answer = conclude(print_replica(probe={"stage": "upload"}))
     assert (answer.sentence, answer.commands) == ("The site works; these checks did not finish: editors.", ())

@@ -57,6 +57,7 @@ from provisioning.actions.machines import (
 from provisioning.actions.restarts import MachinesRestarted
 from provisioning.build import run_actions
 from provisioning.clients.kubernetes import (
+    Cluster,
     changed_fields,
     find_manual_settings,
     nodes_under_pressure,
@@ -698,6 +699,19 @@ def test_plan_lists_changes_and_manual_settings() -> None:
         "changes that a build would make: 1",
         "nothing to change",
     ]
+
+
+@pytest.mark.parametrize(
+    ("status", "address", "lines"),
+    [(500, "a", []), (503, "b", ["apply Pool first: spec.ranges[0].start"]), (422, "a", ["apply Pool first"])],
+)
+def test_webhook_that_does_not_respond_is_no_difference(monkeypatch, status, address, lines):
+    document = {"apiVersion": "v1", "kind": "Pool", "metadata": {"name": "first"}, "spec": {"ranges": [{"start": "a"}]}}
+    dynamic = mock.Mock()
+    dynamic.resources.get().get().to_dict.return_value = document | {"spec": {"ranges": [{"start": address, "own": 1}]}}
+    dynamic.server_side_apply.side_effect = DynamicApiError(ApiException(status))
+    monkeypatch.setattr(Cluster, "dynamic", dynamic)
+    assert Cluster(None, None).differing([document]) == lines
 
 
 def test_changed_fields_are_listed_without_values() -> None:
