@@ -437,15 +437,28 @@ class ApiProbe(KeepAliveProbe):
 
 
 class DataNodeProbe(NetworkProbe):
-    """Ask the management server whether the data node `node_id` has started (MGM API's protocol, `get status`)."""
+    """Ask a management server whether the data node `node_id` has started (MGM API's protocol, `get status`).
+
+    The servers at `other_hosts` are asked if the first is down, or has just started and has no contact yet.
+    """
 
     kind: Literal["data-node"] = "data-node"
     node_id: int
+    other_hosts: tuple[str, ...] = ()
 
     def check(self) -> None:
         """Opens a connection each time, as these probes are rare."""
-        with socket.create_connection((self.host, self.port), self.timeout_s) as connection:
-            connection.settimeout(self.timeout_s)
+        hosts, state, errors = (self.host, *self.other_hosts), "", []
+        for host in hosts:
+            try:
+                if (state := self._read_state(host, self.timeout_s / len(hosts))) == "STARTED":
+                    return
+            except OSError as error:
+                errors.append(error)
+        raise OSError(state) if state else errors[0]
+
+    def _read_state(self, host: str, timeout_s: float) -> str:
+        with socket.create_connection((host, self.port), timeout_s) as connection:
             connection.sendall(b"get status\ntypes: NDB\n\n")
             reply = b""
             while not reply.endswith(b"\n\n"):
@@ -455,8 +468,7 @@ class DataNodeProbe(NetworkProbe):
                 reply += part
         prefix = f"node.{self.node_id}.status: "
         states = [line.removeprefix(prefix) for line in reply.decode().splitlines() if line.startswith(prefix)]
-        if states != ["STARTED"]:
-            raise OSError(f"{states[0] if states else 'unknown to the management server'}")
+        return states[0] if states else "unknown to the management server"
 
 
 class SshProbe(ServiceProbe):

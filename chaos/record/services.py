@@ -133,7 +133,7 @@ def plan_probes(target: TargetState, roles: RoleSnapshot, targets: Iterable[Mach
         *_long_timeout_probes(environment),
         *_api_probes(environment, cluster),
         *_database_probes(environment, target.ndb),
-        TcpProbe(service="nfs", host=_address(environment, Role.NFS), port=NFS_PORT),
+        TcpProbe(service="nfs", host=_list_addresses(environment, Role.NFS)[0], port=NFS_PORT),
         *(create_replica_probe(environment, shell, worker) for worker in serving),
         *(_file_and_dns_probes(environment, shell, cluster, untouched[0]) if untouched else ()),
     )
@@ -285,10 +285,12 @@ def _database_probes(environment: Environment, ndb: NdbCluster) -> list[SqlProbe
         timeout_s=4,
         interval_s=INTERVAL_S,
     )
+    manager, *other_managers = _list_addresses(environment, Role.NDB_MANAGEMENT)
     members = [
         DataNodeProbe(
             service=f"ndb/{machine.name}",
-            host=_address(environment, Role.NDB_MANAGEMENT),
+            host=manager,
+            other_hosts=tuple(other_managers),
             port=MANAGEMENT_PORT,
             node_id=ndb.node_id(machine),
             interval_s=SLOW_INTERVAL_S,
@@ -370,7 +372,7 @@ def _site_database(environment: Environment) -> SiteDatabase:
     )
 
 
-def _address(environment: Environment, role: Role) -> str:
-    """The address at which workers reach the first machine with this role."""
+def _list_addresses(environment: Environment, role: Role) -> list[str]:
+    """The addresses at which workers reach the machines with this role."""
     worker = environment.with_role(Role.WORKER)[0]
-    return str(environment.address_from(worker, environment.with_role(role)[0]))
+    return [str(environment.address_from(worker, machine)) for machine in environment.with_role(role)]

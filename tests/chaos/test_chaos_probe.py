@@ -221,7 +221,9 @@ def test_hung_program_is_restarted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("state", "error"), [("STARTED", ""), ("NO_CONTACT", "OSError: NO_CONTACT")])
-def test_data_node_is_up_if_management_server_reports_it_started(state: str, error: str) -> None:
+@pytest.mark.parametrize("hosts", [["127.0.0.1"], ["127.0.0.2", "127.0.0.1"], ["127.0.0.1", "127.0.0.2"]], ids=str)
+def test_data_node_is_up_if_management_server_reports_it_started(state: str, error: str, hosts: list[str]) -> None:
+    """The server at 127.0.0.2 is down."""
     reply = f"node status\nnodes: 1\nnode.2.type: NDB\nnode.2.status: {state}\n\n"
     with socket.create_server(("127.0.0.1", 0)) as server:
 
@@ -234,7 +236,8 @@ def test_data_node_is_up_if_management_server_reports_it_started(state: str, err
         thread = threading.Thread(target=serve)
         thread.start()
         port = int(server.getsockname()[1])
-        assert run_probe(DataNodeProbe(service="ndb/a", host="127.0.0.1", port=port, node_id=2), 0.0).error == error
+        probe = DataNodeProbe(service="ndb/a", host=hosts[0], other_hosts=hosts[1:], port=port, node_id=2)
+        assert run_probe(probe, 0.0).error == error
         thread.join()
 
 
