@@ -283,8 +283,8 @@ class DrillEngine(ABC, Generic[Data]):
             self._start_phase(event_writer, "end")
         except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001 - it is in the record, which is evaluated anyway
             self.interrupted = isinstance(error, KeyboardInterrupt)
-            failed = isinstance(error, TargetFailed)
-            self._abort(event_writer, str(error) if failed else f"{type(error).__name__}: {error}", failed=failed)
+            why = str(error) if isinstance(error, TargetFailed | DrillStopped) else f"{type(error).__name__}: {error}"
+            self._abort(event_writer, why, failed=isinstance(error, TargetFailed))
         finally:
             self._heal(event_writer)  # a second attempt, if the first one failed or was interrupted
             event_writer.close()

@@ -121,7 +121,7 @@ def judge(plan: Plan, *losses: Loss, stop: tuple[float, str] | None = None):
             phase("afterwards", end_s + one.recovery_s)
             end_s += one.recovery_s + 4
     if stop:
-        events.append({"kind": "aborted", "reason": f"DrillStopped: {stop[1]}", "at_s": end_s})
+        events.append({"kind": "aborted", "reason": stop[1], "at_s": end_s})
     else:
         phase("verification", end_s)
         phase("end", end_s + 1)
