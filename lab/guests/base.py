@@ -246,7 +246,7 @@ class BaseDriver(ABC):
     def _watch(self, guest: RunningGuest) -> None:
         """Register a started guest, adjust its CPU weight, and clean up when it stops."""
         vmid = guest.spec.vmid
-        weight = CpuWeight(self._cgroup.child(str(vmid)), guest.spec.cpu_units, self._count_guests)
+        weight = CpuWeight(self._cgroup.child(str(vmid)), guest.spec.cpu_units, self._count_guests, self._count_booting)
         self._weights[vmid], self._running[vmid] = weight, guest
         arguments = (lambda: self._find_pid(guest), guest.stopped)
         threading.Thread(target=weight.follow_boots, args=arguments, name=f"weight-{vmid}", daemon=True).start()
@@ -270,6 +270,10 @@ class BaseDriver(ABC):
     def _count_guests(self) -> int:
         """The number of running guests of all drivers, and at least 1; raises OSError."""
         return max(1, len({name for path in self._cgroup.paths() for name in os.listdir(path) if name.isdigit()}))
+
+    def _count_booting(self) -> int:
+        running = [vmid for vmid, guest in list(self._running.items()) if not guest.stopped.is_set()]
+        return sum(self._weights[vmid].is_booting for vmid in running)
 
     def _require_running(self, vmid: int, operation: str) -> RunningGuest:
         guest = self._running.get(vmid)

@@ -16,6 +16,9 @@ FIRST_NIC = 18  # on Proxmox VE, the first virtio NIC of a VM is ens18, the seco
 POWEROFF_SIGNAL = signal.SIGRTMIN + 3  # systemd(1): halt; `lxc-stop` sends the same signal
 CA_CERTIFICATE = "/usr/local/share/ca-certificates/haproof-lab.crt"
 DEFAULT_NAME_SERVERS = (str(NAME_SERVER),)  # for guests that declare none
+# A timer may expire so much later. Go programs sleep for 20 microseconds again and again, and here all machines wake
+# the same processors. Every process of a guest inherits it.
+TIMER_SLACK_NS = 1_000_000
 # Not stat: each data node of NDB reads it 20 times a second, and would wait for lxcfs each time.
 LXCFS_FILES = ("meminfo", "uptime")
 
@@ -125,6 +128,7 @@ def render_lxc_config(
         "lxc.tty.max = 0",
         "lxc.pty.max = 64",
         "lxc.init.cmd = /sbin/init",
+        f"lxc.proc.timerslack_ns = {TIMER_SLACK_NS}",
         f"lxc.signal.halt = {int(POWEROFF_SIGNAL)}",
         f"lxc.console.logfile = {folder.console_log}",
         "lxc.console.path = none",

@@ -21,6 +21,8 @@ RESERVE = 0.5  # of an equal share of this computer's processors
 # The reserve grows by its first size in this time: a node needs some 20 s of CPU time, and Kubernetes has timeouts.
 RESERVE_STEP_S = 20.0
 STARTED_AFTER_IDLE_S, START_MAX_S = 3.0, 10.0
+# Guests that boot together, as those of a host do, divide reserve and weight by their number, up to this one.
+SHARING_MAX = 3
 BOOTED_AFTER_LAST_START_S, BOOT_MAX_S = 30.0, 120.0
 
 
@@ -77,14 +79,26 @@ class Boot:
 
 
 class CpuWeight:
-    """Sets the weight of a running guest's cgroup. `count_guests` returns how many guests share this computer."""
+    """Sets the weight of a running guest's cgroup. The functions count the guests that run, and those that boot."""
 
-    def __init__(self, cgroup: Cgroup, cpu_units: int, count_guests: Callable[[], int]) -> None:
+    def __init__(
+        self, cgroup: Cgroup, cpu_units: int, count_guests: Callable[[], int], count_booting: Callable[[], int]
+    ) -> None:
         self._cgroup = cgroup
         self._cpu_units = cpu_units
         self._count_guests = count_guests
+        self._count_booting = count_booting
         self._boot = Boot(Activity(time.monotonic()))
         self._lock = threading.Lock()
+
+    @property
+    def is_booting(self) -> bool:
+        """Whether its weight may still be reduced."""
+        return not self._boot.is_over
+
+    @property
+    def _share(self) -> float:
+        return 1 / max(1, min(self._count_booting(), SHARING_MAX)) if self.is_booting else 1.0
 
     def set_cpu_units(self, cpu_units: int) -> None:
         """Change the declared weight; raises OSError."""
@@ -101,12 +115,12 @@ class CpuWeight:
                     self._apply()
                 elif not self._boot.is_over:
                     reserve_cores = RESERVE * len(os.sched_getaffinity(0)) / self._count_guests()
-                    self._boot.update(Activity.read(self._cgroup), reserve_cores)
+                    self._boot.update(Activity.read(self._cgroup), reserve_cores * self._share)
                     self._apply()
 
     def _apply(self) -> None:
         with self._lock:
-            self._cgroup.set_cpu_weight(scale_cpu_units(self._cpu_units, self._boot.factor))
+            self._cgroup.set_cpu_weight(scale_cpu_units(self._cpu_units, min(self._boot.factor, self._share)))
 
 
 def scale_cpu_units(cpu_units: int, factor: float = FACTOR_MIN) -> int:
