@@ -33,6 +33,7 @@ from chaos.limits import (
     read_promised_limits,
 )
 from chaos.monitor import DrillStopped, SafetyMonitor, WallClock, get_suspended_s, read_cpu_state
+from chaos.placement import spread_replicas
 from chaos.planning import (
     EXPIRES_AFTER_S,
     DrillNotStarted,
@@ -183,6 +184,7 @@ class DrillEngine(ABC, Generic[Data]):
     _steady_until_s: float | None = field(default=None, init=False)
     _silencing: list[PlannedFault] = field(default_factory=list, init=False)
     _unhealed: list[PlannedFault] = field(default_factory=list, init=False)
+    _has_aborted: bool = field(default=False, init=False)
     _healing: bool = field(default=False, init=False)
     _recovery: Budget = field(default=NO_OUTAGE, init=False)
 
@@ -210,6 +212,11 @@ class DrillEngine(ABC, Generic[Data]):
             self._run(processes, exit_stack)  # at the same time, the recorders import their modules
         if not self.interrupted:
             self._save_logs()
+        try:
+            if not (self.interrupted or self._has_aborted):
+                self._restore_placement()
+        except KeyboardInterrupt:
+            self.interrupted = True
 
     def _run(self, processes: Mapping[str, RecorderProcess], exit_stack: ExitStack) -> None:
         """The recording `processes` stop when `exit_stack` is closed."""
@@ -339,6 +346,9 @@ class DrillEngine(ABC, Generic[Data]):
     def _delete_write_targets(self) -> None:
         """Delete that again."""
 
+    def _restore_placement(self) -> None:
+        """Move back what the faults have displaced."""
+
     def _read_promised_limits(self, services: Collection[str]) -> Mapping[str, float]:
         return read_promised_limits(self.session.environment, self.drill, services)
 
@@ -390,6 +400,7 @@ class DrillEngine(ABC, Generic[Data]):
                 record_fault(event_writer, fault, "healed")
 
     def _abort(self, event_writer: EventWriter, why: str, *, failed: bool = False) -> None:
+        self._has_aborted = True
         self.say(f"stopping early: {why}")
         # On a full disk the record stays valid, and shows by itself that it is incomplete.
         with suppress(HistoryError):
@@ -626,6 +637,9 @@ class DrillRun(DrillEngine[DrillData]):
         self._target.cluster.core.delete_collection_namespaced_config_map(
             "default", label_selector=CONFIG_MAP, _request_timeout=REQUEST_TIMEOUT_S
         )
+
+    def _restore_placement(self) -> None:
+        spread_replicas(self._target.cluster, self.say)
 
     def _list_warnings(self) -> Events:
         events = self._target.cluster.core.list_event_for_all_namespaces

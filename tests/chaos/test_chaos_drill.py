@@ -109,6 +109,7 @@ class FakeTarget:
     edge: Edge | None = ENVIRONMENT.edge
     clock_s: Callable[[], float] = time.time
     save_logs: Mock = field(default_factory=Mock)
+    site_running: Mock = field(default_factory=lambda: Mock(pending=list))
 
     @property
     def journal(self) -> Journal:
@@ -176,6 +177,7 @@ def create_write(probe: ProbeResult) -> WriteResult:
 def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     """Let drills use a fake target, and wait a tenth of the usual times."""
     fake_target = FakeTarget(tmp_path)
+    monkeypatch.setattr("chaos.placement.SiteRunning", lambda *_: fake_target.site_running)
 
     class LiveState(state.TargetState):
         roles = staticmethod(lambda: FACTS)
@@ -521,6 +523,21 @@ def test_drill_fails_when_target_does_not_recover(fake_target: FakeTarget) -> No
         Verdict.REFUTED, "expected a healthy target within 2 s (boot 2 s), found nodes: srvk8s-worker01 NotReady"
     )
     fake_target.assert_healed()
+
+
+@pytest.mark.parametrize(("error", "said"), [(None, "move Pod a"), (OSError("late"), "until the next build: late")])
+def test_displaced_replica_is_moved_back_after_the_record_has_ended(fake_target, error, said):
+    fake_target.site_running = Mock(pending=lambda: ["move Pod a"], apply=Mock(side_effect=error))
+    fake_target.run()
+    assert fake_target.history.phase("end")
+    assert (fake_target.site_running.apply.call_count, fake_target.messages[-1].endswith(said)) == (1, True)
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, OSError])
+def test_drill_that_stopped_early_moves_no_replica(fake_target, error):
+    fake_target.site_running, fake_target.on_fault = Mock(), Mock(side_effect=error)
+    fake_target.run()
+    assert fake_target.site_running.mock_calls == []
 
 
 def test_ctrl_c_heals_and_evaluates(fake_target: FakeTarget) -> None:
