@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from certificate.tolerances import RESPONSE_MAX_S
 from common.page_cache import GRACE_S, LIFETIME_S
 from tests.support.cached_site import MIB, Page, run_sites
 
@@ -34,6 +35,11 @@ def old_site(site):
 def test_readers_of_an_old_page_share_one_fetch_and_see_the_change(old_site):
     old_site.slow_down(0.5, "new")
     assert (old_site.crowd(50), len(old_site.requests)) == ({"new"}, 1)
+
+
+def test_readers_wait_less_for_a_busy_wordpress_than_a_drill_calls_an_outage(old_site):
+    old_site.slow_down(RESPONSE_MAX_S - 0.1, "new")
+    assert old_site.get().text == "public"
 
 
 def test_hanging_wordpress_gets_one_fetch_and_then_no_guests(old_site):
