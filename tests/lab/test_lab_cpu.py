@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import uvicorn
@@ -11,7 +12,7 @@ from lab import __main__ as commands
 from lab.daemon import capacity, web_server
 from lab.daemon.capacity import Processors
 from lab.daemon.cgroup import Cgroup, Hierarchy
-from lab.guests.cpu_weight import BOOT_MAX_S, FACTOR_MIN, Activity, Boot
+from lab.guests.cpu_weight import BOOT_MAX_S, FACTOR_MIN, Activity, Boot, CpuWeight
 from tests.benchmarks.cpu_shares import name_part
 
 RESERVE_CORES = 0.1
@@ -70,6 +71,16 @@ def test_boot_of_a_guest_that_is_never_idle_ends(starts: bool, seconds: int) -> 
     guest.run(seconds - 1, 1.0, starts=starts)
     assert not guest.boot.is_over
     assert (guest.run(1, 1.0, starts=starts), guest.boot.is_over) == (1, True)
+
+
+@pytest.mark.parametrize(("booting", "highest"), [(1, 300), (2, 150), (5, 100)])
+def test_guests_that_boot_together_share_their_weight_until_the_boot_ends(booting, highest, monkeypatch):
+    seconds = range(35)
+    monkeypatch.setattr(Activity, "read", mock.Mock(side_effect=[Activity(float(at_s)) for at_s in seconds]))
+    cgroup, stopped = mock.Mock(), mock.Mock(wait=mock.Mock(side_effect=[*(False for _ in seconds), True]))
+    CpuWeight(cgroup, 300, lambda: 15, lambda: booting).follow_boots(lambda: 1, stopped)
+    *during, afterwards = (call.args[0] for call in cgroup.set_cpu_weight.call_args_list)
+    assert (max(during), afterwards) == (highest, 300)
 
 
 @pytest.mark.parametrize(
