@@ -28,6 +28,7 @@ from load.run import CoordinatorAddress, LoadIncomplete, LoadNotStarted, check_s
 from load.workers.arrivals import Shape, build_segments
 from provisioning.target.state import State
 from tests.load.test_load import HEADER, LAB, create_plan
+from tests.support.live_site import private_network
 from tests.support.processes import list_children
 from tests.support.served import run_server
 
@@ -401,18 +402,46 @@ def test_worker_of_another_release_stops_the_run(tmp_path: Path) -> None:
     assert "a worker has another release of haproof (0.0.1)" in str(raised.value)
 
 
-def test_worker_whose_clock_is_an_hour_behind_sends_its_share(tmp_path: Path) -> None:
-    address = CoordinatorAddress(port=find_free_port(), remote_workers=1, secret=SECRET, ready_timeout_s=60)
+def create_late_worker(address: CoordinatorAddress) -> list[str]:
+    """The command of a worker whose clock is an hour behind."""
     program = (
         "import time; now = time.time; time.time = lambda: now() - 3600\n"
-        f"from load.workers.generator import work; work('127.0.0.1', {address.port}, {SECRET!r})"
+        f"from load.workers.generator import work; work({address.bind!r}, {address.port}, {SECRET!r})"
     )
-    with site() as server, subprocess.Popen([sys.executable, "-c", program], cwd=ROOT) as worker:
+    return [sys.executable, "-c", program]
+
+
+def test_worker_whose_clock_is_an_hour_behind_sends_its_share(tmp_path: Path) -> None:
+    address = CoordinatorAddress(port=find_free_port(), remote_workers=1, secret=SECRET, ready_timeout_s=60)
+    with site() as server, subprocess.Popen(create_late_worker(address), cwd=ROOT) as worker:
         try:
             run(create_plan(url(server)), HEADER, tmp_path / "run", lambda _: None, address)
         finally:
             worker.kill()
     assert summarize_record(read(tmp_path / "run")).requests == 60
+
+
+@pytest.mark.lab
+@pytest.mark.emulation
+def test_late_worker_in_another_network_namespace_sends_its_share(tmp_path: Path) -> None:
+    address = CoordinatorAddress("192.0.2.1", 5557, remote_workers=1, secret=SECRET)
+    connect = (
+        f"ip link add far type veth peer name near netns {threading.get_native_id()} && "
+        'ip address add 192.0.2.2/24 dev far && ip link set far up && echo && read _ && exec "$@"'
+    )
+    command = ["unshare", "--net", "sh", "-c", connect, "-", *create_late_worker(address)]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with private_network(), subprocess.Popen(command, cwd=ROOT, **pipes) as worker:
+        try:
+            worker.stdout.readline()
+            subprocess.run(["sh", "-c", f"ip address add {address.bind}/24 dev near; ip link set near up"], check=True)
+            worker.stdin.write(b"\n")
+            with run_server(SiteServer((address.bind, 80), SiteHandler)):
+                run(create_plan(f"http://{address.bind}/"), HEADER, tmp_path / "run", lambda _: None, address)
+        finally:
+            worker.kill()
+    summary = summarize_record(read(tmp_path / "run"))
+    assert (summary.requests, summary.failed) == (60, 0)
 
 
 def test_remote_workers_send_their_share_and_exit_with_the_run(tmp_path: Path) -> None:

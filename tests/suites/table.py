@@ -52,7 +52,12 @@ _PARTS = (
         )
         for name, minutes in DESIGNS.items()
     ),
-    Part("incidents", 7, "status explains and repairs a broken site", (Step("pytest tests/target/test_incidents.py"),)),
+    Part(
+        "incidents",
+        15,
+        "status explains and repairs a broken site",
+        (Step("pytest tests/target/test_incidents.py tests/target/test_bug_report.py tests/target/test_apt.py"),),
+    ),
     Part(
         "neighbours",
         15,
@@ -100,6 +105,16 @@ _PARTS = (
             DELETE,
         ),
         exports=WITH_PLUGINS,
+    ),
+    Part(
+        "hypervisor-lost",
+        25,
+        "lose each host again, and kill such a drill",
+        (
+            Step("python -m haproof chaos run hypervisor-lost --env cluster --chaos cluster"),
+            Step("pytest tests/target/test_killed_host_drill.py tests/target/test_apt.py --env cluster"),
+        ),
+        before=(Step("python -m haproof build --env cluster"),),
     ),
     Part(
         "hypervisor-emptied",
@@ -217,7 +232,7 @@ SUITES = {
     "lab": ("certify-lab", "incidents", "neighbours", "rebuild", "hosts"),
     "ha": ("edits", "certify-ha"),
     "cached": ("cache",),
-    "cluster": ("certify-cluster", "hypervisor-emptied"),
+    "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
     "outages": ("ruler", "drills"),
     "mutations": ("sabotage",),
     "false-alarms": ("quiet",),

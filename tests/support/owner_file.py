@@ -1,4 +1,4 @@
-"""An owner's environment file: the example of docs/proxmox.md, and the lines that `--plan` names."""
+"""An owner's environment file: that of `haproof init` or seed.toml on the lab, and the lines that `--plan` names."""
 
 import json
 import os
@@ -34,7 +34,12 @@ FROM_LAB = (
     "edge.resolve",
     "edge.proxy",  # the lab's public host is reached through it; it is also the place outside
 )
+FROM_INIT = ("helm.*", "ssh.*", "wordpress.*_password")  # it leaves Helm out, and creates secrets
 GUIDE_CORES = 4
+
+
+def matches(key: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatch(key, pattern) for pattern in patterns)
 
 
 def flatten(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -47,10 +52,15 @@ def format_lines(values: Mapping[str, Any]) -> str:
     return "".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items())
 
 
+def read_values(design: str) -> dict[str, Any]:
+    """Return the values of a built-in file, for the lab that this process uses."""
+    text = find_environment(design).read_text().replace(DEFAULT_STATE, str(Paths.default().state))
+    return dict(flatten(tomllib.loads(text)))
+
+
 def read_lab_values() -> dict[str, Any]:
-    """Return the values of lab.toml, and those of the lab's IMAP server, for the lab that this process uses."""
-    state = Paths.default().state
-    values = dict(flatten(tomllib.loads(find_environment("lab").read_text().replace(DEFAULT_STATE, str(state)))))
+    """Return the values of lab.toml, and those of the lab's IMAP server."""
+    state, values = Paths.default().state, read_values("lab")
     return values | {
         "edge.imap.host": values["edge.resolve"],
         "edge.imap.user": values["edge.admin_emails"][0],
@@ -63,7 +73,7 @@ def write_guide_file(file: Path) -> None:
     """Write seed.toml with the lab's addresses, secrets and versions."""
     lab = read_lab_values()
     values = {"extends": ["seed"], "name": NAME}
-    values |= {key: value for key, value in lab.items() if any(fnmatch(key, pattern) for pattern in FROM_LAB)}
+    values |= {key: value for key, value in lab.items() if matches(key, FROM_LAB)}
     for section in ("ndb", "helm", "edge"):  # the mirror's repositories are flat
         values |= {f"{section}.packages.suite": "/", f"{section}.packages.components": []}
     text = format_lines(values)
@@ -73,6 +83,26 @@ def write_guide_file(file: Path) -> None:
         text += f"# This computer has fewer cores than the guide's host.\nmachines = [\n{rows}]\n"
         text += format_lines({"chaos.probes_per_second": lab["chaos.probes_per_second"]})
     file.write_text(text)
+
+
+def list_init_arguments() -> list[str]:
+    """Return the arguments of `haproof init` for the design of real hardware, with the lab as its Proxmox VE."""
+    lab = read_lab_values()
+    keys = ("hypervisor.api_url", "hypervisor.ca", "hypervisor.token", "edge.public_host", "edge.account_id")
+    options = {key.partition(".")[2]: lab[key] for key in (*keys, "edge.zone_id")}
+    options |= {"cloudflare_token": lab["edge.api_token"], "admin_email": lab["edge.admin_emails"][0]}
+    return ["init", NAME, *(f"--{key.replace('_', '-')}={value}" for key, value in options.items())]
+
+
+def write_mirror_file(file: Path) -> None:
+    """Extend the file of `haproof init` with what replaces the internet, and with what containers need."""
+    lab = read_lab_values() | read_values("supported")
+    taken = (*FROM_LAB, "kubernetes.kubelet.failCgroupV1")
+    values = {key: value for key, value in lab.items() if matches(key, taken) and not matches(key, FROM_INIT)}
+    values |= {"extends": [f"{NAME}.toml"], "name": NAME, "edge.packages.suite": "/", "edge.packages.components": []}
+    if (os.cpu_count() or 1) < GUIDE_CORES:
+        values["chaos.probes_per_second"] = lab["chaos.probes_per_second"]
+    file.write_text(format_lines(values))
 
 
 def add_planned_lines(file: Path) -> None:

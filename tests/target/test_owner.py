@@ -1,4 +1,4 @@
-"""An owner follows docs/proxmox.md with an existing site: it is certified, and its content stays as it was.
+"""An owner begins with `haproof init` and an existing site: it is certified, and its content stays as it was.
 
 `make owner SITE=FOLDER` runs this test in a separate lab. FOLDER has a site as docs/import.md describes it, with a
 static front page and the administrator `editor`. A target that an earlier run built is used again.
@@ -19,12 +19,20 @@ from certificate.verdict import Outcome
 from chaos.record.ledger import delete_leftovers
 from common.verdict import Verdict
 from environments.roles import Role
+from lab import provider
 from lab.paths import Paths
 from provisioning.backup.existing import CACHE
 from provisioning.clients.proxmox import select_own_vms
 from provisioning.session import Session, open_session
 from tests.support.live_lab import ROOT, wait_until_healthy
-from tests.support.owner_file import DEFAULT_STATE, NAME, add_planned_lines, write_guide_file
+from tests.support.owner_file import (
+    DEFAULT_STATE,
+    NAME,
+    add_planned_lines,
+    list_init_arguments,
+    read_values,
+    write_mirror_file,
+)
 
 pytestmark = [pytest.mark.lab, pytest.mark.owner]
 SITE = "HAPROOF_OWNER_SITE"
@@ -38,15 +46,24 @@ CONTENT = {
     "wp_term_taxonomy": "TRUE",
     "wp_term_relationships": "TRUE",
 }
+# The mirror's own repositories have no components; Debian's has.
+WRONG = """\
+extends = ["{file}"]
+name = "{name}"
+ndb.packages = {{ url = "http://172.31.0.1/debian/trixie", suite = "trixie", components = ["mysql-cluster-9.7"] }}
+wordpress.image = "wordpress:0.0"
+edge.api_token = "file:{token}"
+"""
 
 
-def run(say, *arguments):
+def run(say, *arguments, cwd=ROOT):
     """Run a module as an owner does, show its output, and return the exit code and the output."""
     say(f"$ python -m {shlex.join(arguments)}")
     lines = []
     with subprocess.Popen(
         [sys.executable, "-m", *arguments],
-        cwd=ROOT,
+        cwd=cwd,
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -83,15 +100,19 @@ def site():
 
 
 @pytest.fixture(scope="module")
-def file(site):
+def file(site, say):
     """The owner's file. The runner's state is kept beside it: the default lab's target has the same addresses."""
     folder = Paths.default().state / NAME
     folder.mkdir(parents=True, exist_ok=True)
     file = folder / "my.toml"
-    write_guide_file(file)
-    add_planned_lines(file)
+    # `init` checks the addresses of real repositories. The lab's network has no route to them.
+    provider.enter(kubernetes=read_values("supported")["hypervisor.provider_options.kubernetes"])
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_STATE_HOME", str(folder / "state"))
+        if not (folder / f"{NAME}.toml").exists():
+            assert run(say, "haproof", *list_init_arguments(), cwd=folder)[0] == 0
+        write_mirror_file(file)
+        add_planned_lines(file)
         yield file
 
 
@@ -105,6 +126,19 @@ def owners_target(file, site, say):
     wait_until_healthy(session, timeout_s=600)
     delete_leftovers(session)  # of an earlier run that was killed
     return session
+
+
+def test_one_plan_names_all_wrong_remote_settings_and_creates_nothing(file, say):
+    hypervisor = open_session(str(file)).hypervisor
+    if hypervisor.vms():
+        pytest.skip("an earlier run has built the target")
+    wrong, token = file.with_name("wrong.toml"), file.with_name("revoked-token")
+    token.write_text("a-token-that-cloudflare-does-not-know")
+    wrong.write_text(WRONG.format(file=file.name, name=NAME, token=token))
+    for command in ("plan", "build"):
+        code, output = run(say, "haproof", command, f"--env={wrong}")
+        keys = ("ndb.packages.components", "wordpress.image", "edge.api_token")
+        assert (code, [key for key in keys if key not in output], hypervisor.vms()) == (1, [], {})
 
 
 def test_site_is_brought_in_with_its_files_and_its_front_page(owners_target, site):

@@ -4,6 +4,7 @@
 boot takes a minute or more.
 """
 
+import json
 import re
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -27,6 +28,7 @@ from provisioning.actions.machines import (
     TemplateMade,
 )
 from provisioning.actions.preparation import NodesPrepared
+from provisioning.actions.site import MOUNT_OPTIONS
 from provisioning.build import run_actions
 from provisioning.clients.ssh import Unreachable
 from provisioning.report import ProgressPrinter
@@ -48,6 +50,21 @@ with open("{ACKNOWLEDGED}", "w", buffering=1) as acknowledged:
             os.fsync(file.fileno())
         acknowledged.write(f"{{number}}\\n")
         time.sleep(0.1)
+"""
+LOOKUP_OPTION = "lookupcache=positive"
+# Looks for a missing file at one mount, and then creates it through another, which has its own cache.
+LOOK_FOR_PLUGIN = f"""\
+import json, os, re, time
+def count_lookups():
+    return int(re.search(r"on /mnt/replica .*?LOOKUP: (\\d+)", open("/proc/self/mountstats").read(), re.DOTALL)[1])
+path, before, started = "/mnt/replica/plugins/new.php", count_lookups(), time.monotonic()
+assert not any(os.path.exists(path) for _ in range(200))
+each_ms, requests = (time.monotonic() - started) * 1000 / 200, count_lookups() - before
+open("{MOUNTED}/plugins/new.php", "w").close()
+created, is_seen = time.monotonic(), os.path.exists(path)
+while not os.path.exists(path):
+    time.sleep(0.5)
+print(json.dumps([requests, each_ms, is_seen, time.monotonic() - created]))
 """
 FAULT_S = 20
 RECOVERY_TIMEOUT_S = 420  # a boot without KVM, and the server's grace period of 90 s
@@ -137,6 +154,23 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
 def test_server_and_client_use_kernel_nfs(files: Files) -> None:
     assert files.on_server("cat /proc/fs/nfsd/threads").strip() != "0"
     assert "nfs " in files.on_client(f"findmnt -n -o FSTYPE,SOURCE {MOUNTED}")
+
+
+@pytest.mark.parametrize("has_option", [True, False], ids=[LOOKUP_OPTION, "without"])
+def test_new_plugin_is_seen_at_once_only_if_missing_files_are_not_cached(files, has_option, say):
+    """Also shows what the option costs. Linux caches a folder's names for at least 30 s."""
+    options = ",".join(option for option in MOUNT_OPTIONS if has_option or option != LOOKUP_OPTION)
+    files.on_server(f"mkdir -m 777 {files.export}/plugins")
+    source = f"$(findmnt -n -o SOURCE {MOUNTED})"
+    files.on_client(f"mkdir -p /mnt/replica && mount -t nfs -o nosharecache,{options} {source} /mnt/replica")
+    try:
+        output = files.session.shell.check(files.client, "python3 -", stdin=LOOK_FOR_PLUGIN, timeout_s=300)
+    finally:
+        files.on_client("umount /mnt/replica")
+        files.on_server(f"rm -r {files.export}/plugins")
+    requests, each_ms, is_seen, seen_s = json.loads(output)
+    say(f"{options}: {requests} requests for 200 looks, {each_ms:.2f} ms each; new file seen after {seen_s:.1f} s")
+    assert (requests >= 200, is_seen) == (has_option, has_option)
 
 
 @pytest.mark.parametrize("fault", ["power cut", "network down", "hang", "reboot"])
