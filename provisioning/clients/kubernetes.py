@@ -27,7 +27,7 @@ from provisioning.clients.ssh import Shell
 
 FIELD_MANAGER = "haproof"
 # Field managers of Kubernetes, MetalLB and haproof. Settings of any other were added manually.
-CONTROLLERS = {"kube-apiserver", "kube-controller-manager", "controller", "speaker", FIELD_MANAGER}
+CONTROLLERS = {"kube-apiserver", "kube-controller-manager", "controller", "speaker", "MetalLB", FIELD_MANAGER}
 REQUEST_TIMEOUT_S = 30
 FIELDS_NAMED_MAX = 3  # for each object, in the line that says what would change
 # Errors while an API server or a webhook is not up yet.

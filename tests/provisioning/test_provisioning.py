@@ -668,6 +668,7 @@ def test_manually_added_fields_are_reported() -> None:
             "managedFields": [
                 {"manager": "haproof", "fieldsV1": {"f:spec": {"f:type": {}}}},
                 {"manager": "kube-controller-manager", "fieldsV1": {"f:spec": {"f:claimRef": {}}}},
+                {"manager": "MetalLB", "fieldsV1": {"f:spec": {"f:conversion": {}}}},
                 {"manager": "kubectl-scale", "subresource": "scale", "fieldsV1": {"f:spec": {"f:replicas": {}}}},
                 {"manager": "kubectl-edit", "fieldsV1": {"f:metadata": {}, "f:spec": manual_fields}},
             ]
