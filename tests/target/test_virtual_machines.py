@@ -110,6 +110,14 @@ class Files:
         return set(acknowledged) - set(self.on_server(f"cat {self.export}/written").split())
 
 
+@pytest.fixture(scope="module", autouse=True)
+def own_state():
+    """The default lab's target has the same addresses, and other host keys."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(Paths.default().state / "runner"))
+        yield
+
+
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
     """Build both machines with the actions of a build, mount the export as the site's Pods do, and start writing."""
