@@ -33,6 +33,7 @@ def explain_code(environment: Environment, replica: Replica, problem: str) -> Ca
     if optional := OPTIONAL.search(said):
         path = f"{environment.nfs.export}{optional[1]}"
         commands = (_on_file_server(environment, f"mv {path} {path}.off"),)
+        evidence.insert(bool(replica.shown), "replicas cache files: the command may need two minutes to take effect")
     elif PLAIN.fullmatch(rendering.theme):
         statement = (
             f"UPDATE wp_options SET option_value = '{rendering.theme}' WHERE option_name IN ('template', 'stylesheet')"

@@ -95,6 +95,7 @@ def test_fatal_error_is_quoted_and_only_optional_code_is_moved_away(conclude, fi
     answer = conclude(print_replica((500, "<p>There has been a critical error.</p>"), log=[line]), "HTTP 500")
     assert f"HTTP 500: PHP Fatal error: Uncaught Error: no in /var/www/html/{file}:3" in answer.sentence
     assert answer.evidence[0] == "the response: There has been a critical error."
+    assert ("two minutes" in answer.evidence[1]) is bool(moved)
     path = f"{ENVIRONMENT.nfs.export}/{moved}"
     assert answer.commands == ((f"haproof lab exec srv-nfs01 -- mv {path} {path}.off",) if moved else ())
 
