@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 from proxmoxer import ProxmoxAPI
@@ -29,6 +30,23 @@ def build(env: Path | str = "lab", *options: str) -> subprocess.CompletedProcess
     """Run a complete build as a process."""
     command = [sys.executable, "-m", "provisioning", "--env", str(env), *options]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False)
+
+
+def run_haproof(*arguments, cwd=ROOT):
+    """Run the command of this checkout as a process."""
+    variables = {**os.environ, "PYTHONPATH": str(ROOT)}
+    command = [sys.executable, "-m", "haproof", *arguments]
+    return subprocess.run(command, cwd=cwd, env=variables, capture_output=True, text=True, timeout=900, check=False)
+
+
+@contextmanager
+def changed(run, change, undo):
+    """Call `run` with a change of the target, and with `undo` after the block, also if the change failed."""
+    try:
+        run(change)
+        yield
+    finally:
+        run(undo)
 
 
 def write_variant(folder: Path, changes: Mapping[str, str]) -> Path:

@@ -5,8 +5,7 @@ import secrets
 import pytest
 
 from tests import leaks
-from tests.support.live_lab import wait_until_healthy
-from tests.target.test_incidents import changed, run_haproof
+from tests.support.live_lab import changed, run_haproof, wait_until_healthy
 
 pytestmark = [pytest.mark.lab, pytest.mark.incidents]
 

@@ -1,11 +1,9 @@
 """Incidents from public bug reports: `status` names each cause, and the commands that it prints repair the site."""
 
 import json
-import os
 import re
 import subprocess
-import sys
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -15,18 +13,12 @@ from certificate.record import Record
 from common.poll import NotYet, poll
 from environments.roles import Role
 from provisioning.action import ActionFailed
-from tests.support.live_lab import ROOT
+from tests.support.live_lab import ROOT, changed, run_haproof
 
 pytestmark = [pytest.mark.lab, pytest.mark.incidents]
 DOWN, REDUCED = "down", "reduced"
 THEME = "UPDATE wordpress.wp_options SET option_value = {} WHERE option_name IN ('template', 'stylesheet')"
 CONTENT = "SELECT (SELECT COUNT(*) FROM wordpress.wp_posts), (SELECT COUNT(*) FROM wordpress.wp_postmeta)"
-
-
-def run_haproof(*arguments, cwd=ROOT):
-    variables = {**os.environ, "PYTHONPATH": str(ROOT)}
-    command = [sys.executable, "-m", "haproof", *arguments]
-    return subprocess.run(command, cwd=cwd, env=variables, capture_output=True, text=True, timeout=900, check=False)
 
 
 def await_status(site):
@@ -53,15 +45,6 @@ def assert_named_and_repaired(site, pattern):
     for command in assert_named(site, pattern)["commands"]:
         subprocess.run(["sh", "-c", command], cwd=ROOT, check=True, timeout=600)
     await_status("healthy")
-
-
-@contextmanager
-def changed(run, change, undo):
-    try:
-        run(change)
-        yield
-    finally:
-        run(undo)
 
 
 @pytest.fixture
