@@ -116,8 +116,10 @@ class Cluster:
             try:
                 current = read_live(dynamic, document)
                 wanted = preview(dynamic, document, current)
-            except (ResourceNotFoundError, DynamicApiError):
-                lines.append(f"apply {describe(document)}")
+            except (ResourceNotFoundError, DynamicApiError) as error:
+                unread = isinstance(error, DynamicApiError) and error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+                reason = f": it could not be read (HTTP {error.status})" if unread else ""
+                lines.append(f"apply {describe(document)}{reason}")
                 continue
             if fields := changed_fields(remove_server_fields(current), remove_server_fields(wanted)):
                 lines.append(f"apply {describe(document)}: {', '.join(fields[:FIELDS_NAMED_MAX])}")

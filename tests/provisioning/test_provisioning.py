@@ -715,6 +715,15 @@ def test_webhook_that_does_not_respond_is_no_difference(monkeypatch, status, add
     assert Cluster(None, None).differing([document]) == lines
 
 
+@pytest.mark.parametrize(("status", "reason"), [(404, ""), (503, ": it could not be read (HTTP 503)")])
+def test_object_that_cannot_be_read_is_told_from_a_missing_one(monkeypatch, status, reason):
+    dynamic = mock.Mock()
+    dynamic.resources.get().get.side_effect = DynamicApiError(ApiException(status))
+    monkeypatch.setattr(Cluster, "dynamic", dynamic)
+    document = {"apiVersion": "v1", "kind": "Pool", "metadata": {"name": "first"}}
+    assert Cluster(None, None).differing([document]) == [f"apply Pool first{reason}"]
+
+
 def test_changed_fields_are_listed_without_values() -> None:
     current = {"kind": "X", "spec": {"ports": [{"port": 80}, {"port": 81}], "type": "A", "more": ["a", "b"]}}
     declared = {"kind": "X", "spec": {"ports": [{"port": 80}, {"port": 82}], "type": "A", "more": ["a"], "new": {}}}
