@@ -20,8 +20,9 @@ PLAIN = re.compile(r"[\w./-]+", re.ASCII)
 def explain_code(environment: Environment, replica: Replica, problem: str) -> Cause:
     """Why a replica that reaches its files and its database responds with `problem`."""
     log, rendering = select_errors(replica.log), replica.rendering
-    evidence = [f"the response: {shorten(replica.shown)}"] if replica.shown else []
-    evidence += [f"log of {replica.name}: {line}" for line in log]
+    response = [f"the response: {shorten(replica.shown)}"] if replica.shown else []
+    logged = [f"log of {replica.name}: {line}" for line in log]
+    evidence = response + logged
     if problem.startswith(NO_PAGE):
         what = f"PHP does not respond in time on {replica.node}, although its files and its database do"
         return Cause(what, (), certain=False, evidence=tuple(evidence))
@@ -33,7 +34,7 @@ def explain_code(environment: Environment, replica: Replica, problem: str) -> Ca
     if optional := OPTIONAL.search(said):
         path = f"{environment.nfs.export}{optional[1]}"
         commands = (_on_file_server(environment, f"mv {path} {path}.off"),)
-        evidence.insert(bool(replica.shown), "replicas cache files: the command may need two minutes to take effect")
+        evidence = [*response, "replicas cache files: the command may need two minutes to take effect", *logged]
     elif PLAIN.fullmatch(rendering.theme):
         statement = (
             f"UPDATE wp_options SET option_value = '{rendering.theme}' WHERE option_name IN ('template', 'stylesheet')"
