@@ -11,12 +11,16 @@ import time
 import zlib
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 
 from environments.model import Environment
 from environments.roles import Role
 
 REFERENCE_S = 0.010
 ROUNDS = 75
+# A virtual core has this part of its best speed while another machine uses the other thread of the physical one. That
+# comes and goes for minutes, so a short measurement may miss it, and the kernel does not count it as stolen time.
+SHARED_CORE = 0.5
 # Reference cores that are in use during a drill; `python -m tests.benchmarks.cpu_shares` measures them.
 CORES_OF_ROLE = {
     Role.CONTROL_PLANE: 0.18,
@@ -33,10 +37,14 @@ BUSY_MAX = 0.85  # the rest is for machines that boot, and for the requests that
 
 @dataclass(frozen=True)
 class Processors:
-    """The cores that this process may use; `speed` is that of one, in reference cores."""
+    """The cores that this process may use; `speed` is that of one, in reference cores.
+
+    `shared_speed` is what other virtual machines can reduce it to; None on real hardware.
+    """
 
     count: int
     speed: float
+    shared_speed: float | None = None
 
 
 def measure_processors() -> Processors:
@@ -46,16 +54,18 @@ def measure_processors() -> Processors:
     """
     count = len(os.sched_getaffinity(0))
     with ProcessPoolExecutor(count) as pool:
-        return Processors(count, REFERENCE_S / statistics.median(pool.map(_time_work_s, [ROUNDS] * count)))
+        speeds = [REFERENCE_S / one_s for took_s in pool.map(_time_work_s, [ROUNDS] * count) for one_s in took_s]
+    is_virtual = "hypervisor" in Path("/proc/cpuinfo").read_text().split()
+    return Processors(count, statistics.median(speeds), SHARED_CORE * max(speeds) if is_virtual else None)
 
 
-def _time_work_s(rounds: int) -> float:
+def _time_work_s(rounds: int) -> list[float]:
     took_s = []
     for _ in range(rounds):
         began_s = time.thread_time()
         _work()
         took_s.append(time.thread_time() - began_s)
-    return statistics.median(took_s)
+    return took_s
 
 
 def _work() -> None:
@@ -74,12 +84,16 @@ def estimate_cores(environment: Environment) -> float:
 
 def explain_shortage(environment: Environment, processors: Processors) -> str:
     """Why the processors are too slow for the environment's drills; empty if they are not."""
-    needed = estimate_cores(environment) / BUSY_MAX / processors.speed
-    if needed <= processors.count:
-        return ""
-    return (
-        f"This computer is probably too slow for the drills of {environment.name}. With its "
-        f"{len(environment.machines)} machines, they need about {needed:.2f} cores of this speed "
-        f"({100 * processors.speed:.0f} % of the reference), and it has {processors.count}. "
-        "Drills may be inconclusive: use more cores, or an environment with fewer machines."
-    )
+    reference_cores = estimate_cores(environment) / BUSY_MAX
+    for speed, when, which in (
+        (processors.speed, "", "this"),
+        (processors.shared_speed, " while other virtual machines share its cores", "that"),
+    ):
+        if speed and (needed := reference_cores / speed) > processors.count:
+            return (
+                f"This computer is probably too slow for the drills of {environment.name}{when}. With its "
+                f"{len(environment.machines)} machines, they need about {needed:.2f} cores of {which} speed "
+                f"({100 * speed:.0f} % of the reference), and it has {processors.count}. "
+                "Drills may be inconclusive: use more cores, or an environment with fewer machines."
+            )
+    return ""

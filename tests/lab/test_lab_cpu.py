@@ -120,6 +120,12 @@ def test_more_or_faster_cores_need_no_warning(processors: Processors, monkeypatc
     assert run_doctor(monkeypatch, processors) == (0, "")
 
 
+def test_doctor_warns_of_virtual_cores_that_are_fast_only_at_times(monkeypatch: pytest.MonkeyPatch) -> None:
+    warning = run_doctor(monkeypatch, Processors(2, 2.0, shared_speed=1.0))[1]
+    assert "drills of cluster while other virtual machines share its cores" in warning
+    assert "drills of lab" not in warning
+
+
 def test_doctor_rejects_an_unknown_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     exit_code, error = run_doctor(monkeypatch, Processors(2, 1.0), "--env", "clutser")
     assert exit_code == 1
