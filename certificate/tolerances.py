@@ -20,6 +20,9 @@ CPU_TAKEN_MIN_PERCENT = 20.0
 # Where the target runs on the computer that measures: the share of the time from which it is overloaded, because some
 # task waits for a processor, or all wait for a disk or for memory.
 CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT = 80.0, 25.0
+# An overload of the processors goes on while they are so busy. The kernel's CPU wait is a mean of all processors, and
+# drops while the waiting tasks are queued on some of them.
+CPU_BUSY_MIN_PERCENT = 99.0
 # A probe that is sent later than this, and later than the next one is due, has not measured its time.
 PROBE_LATE_MAX_S = RESPONSE_MAX_S / 2
 # A page cache waits about two seconds for WordPress before it serves an old page.
@@ -41,7 +44,8 @@ TOLERANCES = (
     f"inconclusive, which certifies nothing. These are requests that were sent over {PROBE_LATE_MAX_S:g} s late or not "
     f"at all, and failures after the first {HEAL_MAX_S:g} s of a repair or while the measuring computer had "
     f"{CPU_TAKEN_MIN_PERCENT:g} % of CPU steal. If the target runs on that computer, also failures at "
-    f"{CPU_WAIT_MIN_PERCENT:g} % of CPU wait, or {STALL_MIN_PERCENT:g} % of disk or memory wait.",
+    f"{CPU_WAIT_MIN_PERCENT:g} % of CPU wait and then while the processors stay {CPU_BUSY_MIN_PERCENT:g} % busy, or at "
+    f"{STALL_MIN_PERCENT:g} % of disk or memory wait.",
 )
 # Of a target with a page cache.
 CACHE_TOLERANCES = (

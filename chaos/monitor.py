@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import wait
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -91,6 +91,10 @@ class SafetyMonitor:
         self._downtime = DowntimeTracker(VISITORS)
         self._suspended_at_start_s = get_suspended_s()
 
+    def recording_pressure(self) -> AbstractContextManager[None]:
+        """The block must outlast the recorders: their last requests may fail long after they were told to stop."""
+        return record_pressure(build_commands(self.target.session), self.event_writer.record)
+
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run all checks. On exit, it tells the recorders to stop, and only then waits for the last check."""
@@ -104,8 +108,7 @@ class SafetyMonitor:
         )
         threads = [background.start(partial(self._repeat, *check)) for check in checks]
         try:
-            with record_pressure(build_commands(self.target.session), self.event_writer.record):
-                yield
+            yield
         finally:
             self._finished.set()
             for recorder in self.recorders.values():

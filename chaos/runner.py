@@ -275,7 +275,7 @@ class DrillEngine(ABC, Generic[Data]):
         try:
             self._create_write_targets(drill_data)
             # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
-            with exit_stack.pop_all() as running:
+            with self._monitor.recording_pressure(), exit_stack.pop_all() as running:
                 if write_plan:
                     processes["writes"].send_plan(write_plan)
                 processes["probes"].send_plan(probe_plan)

@@ -11,7 +11,7 @@ import re
 import socket
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby, pairwise
+from itertools import pairwise
 
 from certificate.tolerances import HEAL_MAX_S, PROBE_LATE_MAX_S
 from chaos.evaluation import pressure
@@ -81,11 +81,10 @@ def find_disturbances(history: History, faults: Sequence[InjectedFault]) -> list
 def _find_shortages(history: History) -> Iterator[Doubt]:
     """On hardware of its own, the target's pressure is a cause, and this computer's shows in late probes."""
     samples = history.select(Pressure)
-    own = sorted((sample for sample in samples if not sample.machine), key=lambda sample: sample.at_s)
+    own = [sample for sample in samples if not sample.machine]
     is_shared = any(sample.machine and sample.is_local for sample in samples)
     for field in pressure.SHORTAGES if is_shared else [pressure.STEAL]:
-        marked = [(pressure.is_short([sample], field), sample) for sample in own]
-        for run in ([one for _, one in run] for is_short, run in groupby(marked, lambda pair: pair[0]) if is_short):
+        for run in pressure.group_shortages(own, field):
             span = run[0].began_s, run[-1].at_s
             yield Doubt(*span, pressure.describe_pressure(run, field) + pressure.describe_busiest(samples, *span))
 

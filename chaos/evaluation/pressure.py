@@ -1,17 +1,17 @@
 """Reads the pressure in a record: when a computer was short of something, and which machine used its CPU time."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from statistics import fmean
 
-from certificate.tolerances import CPU_TAKEN_MIN_PERCENT, CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT
+from certificate.tolerances import CPU_BUSY_MIN_PERCENT, CPU_TAKEN_MIN_PERCENT, CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT
 from chaos.record.history import Pressure
 
-STEAL = "steal_percent"
+STEAL, CPU_WAIT = "steal_percent", "cpu_wait_percent"
 # For each field of Pressure: its name in results, and the value from which it is a shortage.
 SHORTAGES = {
     STEAL: ("CPU steal", CPU_TAKEN_MIN_PERCENT),
-    "cpu_wait_percent": ("CPU wait", CPU_WAIT_MIN_PERCENT),
+    CPU_WAIT: ("CPU wait", CPU_WAIT_MIN_PERCENT),
     "io_wait_percent": ("disk wait", STALL_MIN_PERCENT),
     "memory_wait_percent": ("memory wait", STALL_MIN_PERCENT),
 }
@@ -35,6 +35,20 @@ def average(samples: Sequence[Pressure], field: str) -> float:
 def is_short(samples: Sequence[Pressure], field: str) -> bool:
     """Whether the mean of a field of SHORTAGES is a shortage."""
     return average(samples, field) >= SHORTAGES[field][1]
+
+
+def group_shortages(samples: Sequence[Pressure], field: str) -> Iterator[list[Pressure]]:
+    """The samples of each shortage of a field of SHORTAGES, from those of one computer."""
+    shortage: list[Pressure] = []
+    for sample in sorted(samples, key=lambda sample: sample.at_s):
+        goes_on = shortage and field == CPU_WAIT and (sample.busy_percent or 0) >= CPU_BUSY_MIN_PERCENT
+        if goes_on or is_short([sample], field):
+            shortage.append(sample)
+        elif shortage:
+            yield shortage
+            shortage = []
+    if shortage:
+        yield shortage
 
 
 def describe_pressure(samples: Sequence[Pressure], field: str) -> str:

@@ -119,8 +119,9 @@ def record_pressure(commands: Mapping[str, Sequence[str]], record: Record) -> It
 
 
 def _follow_this_computer(record: Record, stop: threading.Event) -> None:
-    last = read_this_computer()
-    while not stop.wait(INTERVAL_S):
+    last, has_stopped = read_this_computer(), False
+    while not has_stopped:
+        has_stopped = stop.wait(INTERVAL_S)
         earlier, last = last, read_this_computer()
         record(last.since(earlier))
 

@@ -52,6 +52,20 @@ def test_only_pressure_that_may_have_caused_the_failure_makes_it_inconclusive(ow
 
 
 @pytest.mark.parametrize(
+    ("before", "busy", "verdict"),
+    [
+        ({"cpu_wait_percent": 96}, 100, Verdict.INCONCLUSIVE),
+        ({"cpu_wait_percent": 96}, 98, Verdict.REFUTED),
+        ({"cpu_wait_percent": 74}, 100, Verdict.REFUTED),
+        ({"io_wait_percent": 96}, 100, Verdict.REFUTED),
+    ],
+)
+def test_overload_lasts_until_the_processors_have_idle_time(before, busy, verdict):
+    samples = sample(span=(50, 60), busy_percent=100, **before), sample(busy_percent=busy, cpu_wait_percent=74)
+    assert evaluate(record(*samples, sample("a", is_local=True))).finding.verdict is verdict
+
+
+@pytest.mark.parametrize(
     ("losses", "verdict"), [((), Verdict.PROVEN), ((Loss(("write/post",), 5, 3, how="lost"),), Verdict.REFUTED)]
 )
 def test_pressure_casts_no_doubt_on_served_requests_or_lost_writes(losses, verdict):

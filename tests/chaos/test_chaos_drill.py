@@ -260,6 +260,18 @@ def test_drill_injects_faults_heals_and_evaluates(fake_target: FakeTarget) -> No
     fake_target.assert_healed()
 
 
+def test_pressure_is_recorded_until_the_recorders_have_exited(fake_target: FakeTarget, monkeypatch) -> None:
+    exited_s = []
+
+    def wait(process, wait=FakeProcess.wait):
+        wait(process)
+        exited_s.append(time.monotonic())
+
+    monkeypatch.setattr(FakeProcess, "wait", wait)
+    fake_target.run()
+    assert max(sample.at_s for sample in fake_target.history.select(Pressure)) >= max(exited_s)
+
+
 @pytest.mark.parametrize(("allowed_s", "timeout_s"), [(180, 180), (20, 60)])
 def test_upload_waits_as_long_as_file_server_may_be_down(
     fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch, allowed_s: float, timeout_s: float
