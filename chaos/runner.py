@@ -153,6 +153,11 @@ def plan_drill(
     return (drill, rounds) if longer is drill else (longer, plan_rounds(session, longer, roles, seed))
 
 
+def _explain_stop(error: BaseException) -> str:
+    is_expected = isinstance(error, TargetFailed | DrillStopped | DeadlineExceeded)
+    return str(error) if is_expected else f"{type(error).__name__}: {error}"
+
+
 def _compute_recovery(timers: Timers, rounds: Sequence[Sequence[PlannedFault]]) -> Budget:
     """How long the target may take to be healthy after a round."""
     boots_host = any(fault.kind.hits_host and fault.kind.takes_down for faults in rounds for fault in faults)
@@ -290,8 +295,7 @@ class DrillEngine(ABC, Generic[Data]):
             self._start_phase(event_writer, "end")
         except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001 - it is in the record, which is evaluated anyway
             self.interrupted = isinstance(error, KeyboardInterrupt)
-            why = str(error) if isinstance(error, TargetFailed | DrillStopped) else f"{type(error).__name__}: {error}"
-            self._abort(event_writer, why, failed=isinstance(error, TargetFailed))
+            self._abort(event_writer, _explain_stop(error), failed=isinstance(error, TargetFailed))
         finally:
             self._heal(event_writer)  # a second attempt, if the first one failed or was interrupted
             event_writer.close()

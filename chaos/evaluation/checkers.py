@@ -18,17 +18,19 @@ Checker = Callable[[History, Sequence[InjectedFault]], Iterable[Finding]]
 def drill_was_not_stopped(history: History, _: Sequence[InjectedFault]) -> Iterable[Finding]:
     """A drill that stopped early has failed if the target was the reason; otherwise it proves nothing."""
     for aborted in history.select(Aborted):
-        if aborted.failed:
-            yield _judge_failure(history, aborted)
-        else:
-            yield Finding(Verdict.INCONCLUSIVE, f"the drill stopped early: {aborted.reason}")
+        yield _judge_stop(history, aborted)
 
 
-def _judge_failure(history: History, aborted: Aborted) -> Finding:
+def _judge_stop(history: History, aborted: Aborted) -> Finding:
     """The wait for a healthy target is in doubt like any other request that got no response in time."""
-    waits = [phase for phase in history.select(Phase)[-1:] if phase.name == "redundancy"]
-    if waits and (doubt := find_covering(find_disturbances(history, ()), waits[0].at_s, aborted.at_s)):
-        return Finding(Verdict.INCONCLUSIVE, f"{aborted.reason}; but {doubt.describe(history)}")
+    phases = history.select(Phase)
+    since_s = phases[-1].at_s if phases else history.header.at_s
+    doubt = find_covering(find_disturbances(history, ()), since_s, aborted.at_s)
+    but = f"; but {doubt.describe(history)}" if doubt else ""
+    if not aborted.failed:
+        return Finding(Verdict.INCONCLUSIVE, f"the drill stopped early: {aborted.reason}{but}")
+    if doubt and phases and phases[-1].name == "redundancy":
+        return Finding(Verdict.INCONCLUSIVE, f"{aborted.reason}{but}")
     return Finding(Verdict.REFUTED, aborted.reason)
 
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.report import build_verdict, format_result
 from chaos.record import logs, pressure, services
 from chaos.record.history import LOGS, Aborted, History, Phase, Pressure, ProbeResult, StateChange
@@ -78,6 +79,17 @@ def test_wait_for_a_healthy_target_is_in_doubt_under_pressure(steal, verdict):
         Aborted(reason="not healthy", failed=True, at_s=90), sample(steal_percent=steal, span=(70, 90)), losses=()
     ).events
     assert evaluate(History(e for e in events if not (isinstance(e, Phase) and e.at_s > 75))).finding.verdict is verdict
+
+
+@pytest.mark.parametrize("phases", [(), (Phase(name="steady", at_s=5),)])
+@pytest.mark.parametrize(
+    ("wait", "added"), [(30, ""), (99, "; but CPU wait 99 % on this computer, from 2.0 to 90.0 s")]
+)
+def test_drill_that_stops_before_its_fault_names_an_overload(phases, wait, added):
+    samples = sample(span=(2, 90), cpu_wait_percent=wait), sample("a", is_local=True)
+    history = History([record().header, *phases, *samples, Aborted(reason="not steady", at_s=90)])
+    finding = evaluate_record(history).finding
+    assert (finding.verdict, finding.reason) == (Verdict.INCONCLUSIVE, f"the drill stopped early: not steady{added}")
 
 
 @pytest.mark.parametrize(("length_s", "word"), [(130, "inconclusive"), (150, "failed")])

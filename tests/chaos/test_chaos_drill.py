@@ -355,7 +355,7 @@ def test_drill_without_steady_phase_is_inconclusive(fake_target: FakeTarget) -> 
     fake_target.get_probe_error = lambda: "OSError: HTTP 530"
     finding = fake_target.run().finding
     assert finding.verdict is Verdict.INCONCLUSIVE
-    assert "a steady target: timed out after 2 s; last seen: site, inside: failed" in finding.reason
+    assert "early: a steady target: timed out after 2 s; last seen: site, inside: failed" in finding.reason
     assert fake_target.history.select(FaultEvent) == ()
     fake_target.assert_healed()
 
