@@ -92,7 +92,7 @@ class SafetyMonitor:
         self._suspended_at_start_s = get_suspended_s()
 
     def recording_pressure(self) -> AbstractContextManager[None]:
-        """The block must outlast the recorders: their last requests may fail long after they were told to stop."""
+        """Record pressure during the block. End it after the recorders exit: their last requests may time out late."""
         return record_pressure(build_commands(self.target.session), self.event_writer.record)
 
     @contextmanager
