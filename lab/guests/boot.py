@@ -18,7 +18,7 @@ CA_CERTIFICATE = "/usr/local/share/ca-certificates/haproof-lab.crt"
 DEFAULT_NAME_SERVERS = (str(NAME_SERVER),)  # for guests that declare none
 # A timer may expire so much later. Go programs sleep for 20 microseconds again and again, and here all machines wake
 # the same processors. Every process of a guest inherits it.
-TIMER_SLACK_NS = 1_000_000
+TIMER_SLACK_NS = 4_000_000
 # Not stat: each data node of NDB reads it 20 times a second, and would wait for lxcfs each time.
 LXCFS_FILES = ("meminfo", "uptime")
 

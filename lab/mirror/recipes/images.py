@@ -39,9 +39,11 @@ class Image:
 
 
 _V = f"v{versions.KUBERNETES}"
+# A machine of the lab gets a fraction of a core. More threads spend a quarter of these servers' time waking each other.
+_ONE_THREAD = ("--config.env", "GOMAXPROCS=1")
 IMAGES = (
     *(
-        Image(component, _V, {f"/usr/local/bin/{component}": ("kubernetes", component)})
+        Image(component, _V, {f"/usr/local/bin/{component}": ("kubernetes", component)}, options=_ONE_THREAD)
         for component in ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
     ),
     Image("kube-proxy", _V, {"/usr/local/bin/kube-proxy": ("kubernetes", "kube-proxy")}, base=("bases", "iptables")),
@@ -49,6 +51,7 @@ IMAGES = (
         "etcd",
         f"{versions.ETCD}-0",
         {"/usr/local/bin/etcd": ("etcd", "etcd"), "/usr/local/bin/etcdctl": ("etcd", "etcdctl")},
+        options=_ONE_THREAD,
     ),
     Image("coredns/coredns", f"v{versions.COREDNS}", {"/coredns": ("coredns", "coredns")}, ("/coredns",)),
     Image("pause", versions.PAUSE, {"/pause": ("pause", "pause")}, ("/pause",)),
