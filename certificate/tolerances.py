@@ -25,7 +25,7 @@ CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT = 80.0, 25.0
 CPU_BUSY_MIN_PERCENT = 99.0
 # A probe that is sent later than this, and later than the next one is due, has not measured its time.
 PROBE_LATE_MAX_S = RESPONSE_MAX_S / 2
-# A page cache waits about two seconds for WordPress before it serves an old page.
+# A page cache waits less than two seconds for WordPress before it serves an old page.
 STORED_PAGE_MAX_S = 2.0 + RESPONSE_MAX_S
 # So long without a failure starts a drill, and ends each round: enough for three results of the slowest probe.
 STEADY_S = 6.0
