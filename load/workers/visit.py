@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,6 +17,9 @@ from provisioning.clients.wordpress import PRIVATE, png
 OK, CREATED, FOUND = 200, 201, 302
 # WordPress' flood protection: one comment per address is accepted every 15 s, others get 429.
 COMMENT_STATUSES = (FOUND, 429)
+# With these errors, a login may have expired. After others, a new one would only add to an overload.
+LOGIN_ERRORS = ("HTTP 302", "HTTP 401", "HTTP 403")
+LOGIN_WAIT_S = 10.0  # for the login of another editor
 ASSETS_MAX = 6
 ASSET = re.compile(r"""<(?:link|script|img)\b[^>]*?\b(?:href|src)=['"]([^'"]+\.(?:css|js|png|jpe?g|svg)[^'"]*)""")
 # A post's title that links to it, by the classes that themes use. A pattern that starts with fixed text is a hundred
@@ -146,6 +150,7 @@ class EditorJourneys:
     mark: str
     login: Login | None = None
     posts: list[int] = field(default_factory=list)
+    _login_ended: threading.Event | None = field(default=None, init=False)  # of the latest attempt
 
     def edit(self, browser: Browser) -> None:
         """Open one of the run's posts from the list, and change it; if it has none, save one."""
@@ -187,14 +192,25 @@ class EditorJourneys:
         headers: Mapping[str, str] = {},
         expected: int = OK,
     ) -> str:
-        login = self.login = self.login or self._log_in(browser)
+        login = self.login or self._obtain_login(browser)
         all_headers = {**self._headers(login.cookies), "X-WP-Nonce": login.nonce, **headers}
         try:
             return browser.send(name, method, path, body=body, headers=all_headers, expected=(expected,))
-        except RequestFailed:
-            if self.login is login:
-                self.login = None  # the login may have expired
+        except RequestFailed as error:
+            if self.login is login and str(error) in LOGIN_ERRORS:
+                self.login = None
             raise
+
+    def _obtain_login(self, browser: Browser) -> Login:
+        """Wait for only one attempt of another editor: a site that hangs must fail a request of each."""
+        if self._login_ended and self._login_ended.wait(LOGIN_WAIT_S) and self.login:
+            return self.login
+        ended = self._login_ended = threading.Event()
+        try:
+            self.login = self._log_in(browser)
+        finally:
+            ended.set()
+        return self.login
 
     def _log_in(self, browser: Browser) -> Login:
         form = {"log": self.editor.user, "pwd": self.editor.password, "wp-submit": "Log In", "testcookie": "1"}

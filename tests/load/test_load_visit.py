@@ -13,6 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
@@ -263,6 +264,26 @@ def test_simultaneous_editors_do_not_end_each_others_login(blog: Blog) -> None:
     browser.think = lambda: journeys.edit(RecordingBrowser(blog))  # type: ignore[method-assign]
     journeys.edit(browser)
     assert browser.steps[-1] == "change"
+
+
+def test_editors_who_arrive_during_a_slow_login_wait_for_it(blog, tmp_path, monkeypatch):
+    log_in = WordPressHandler._log_in
+    monkeypatch.setattr(WordPressHandler, "_log_in", lambda *given: threading.Event().wait(0.5) or log_in(*given))
+    url, segments = f"http://127.0.0.1:{blog.server_address[1]}/", build_segments(Shape.CONSTANT, 10, 1)
+    plan = create_plan(url, segments=segments, weights={Visit.PUBLISH: 1.0}, editor=EDITOR, mark=MARK)
+    run(plan, HEADER, tmp_path / "run", lambda _: None)
+    assert (blog.state.request_counts["POST /wp-login.php"], len(blog.state.posts)) == (1, 10)
+
+
+@pytest.mark.parametrize("error", ["TimeoutError", "HTTP 503"])
+def test_overloaded_site_gets_no_further_logins(blog, error):
+    journeys, failing = EditorJourneys(EDITOR, MARK), RecordingBrowser(blog)
+    failing.send = Mock(side_effect=RequestFailed(error))
+    for _ in range(2):  # before the first login, and after it
+        with pytest.raises(RequestFailed):
+            journeys.publish(failing)
+        journeys.publish(RecordingBrowser(blog))
+    assert blog.state.request_counts["POST /wp-login.php"] == 1
 
 
 def test_expired_login_fails_once_and_is_renewed(blog: Blog) -> None:
