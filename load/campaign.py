@@ -52,7 +52,8 @@ from provisioning.session import Session, open_session
 MARK = f"{PREFIX}load-"  # load's posts and files are removed by the same mark as those of drills
 OWN_SITE = ("vip", "public")  # values of --to for the environment's own site; any other is a URL
 READ_RATE_MAX = 10.0  # visitors per second without permission; more could overload a site
-TRIALS_USUAL = 20  # usual number of trials in a capacity search
+TRIALS_USUAL = 14  # usual number of trials in a capacity search
+TRIAL_OVERHEAD_S = 18  # to start the generator, end the last visits and clean up
 # Errors that prevent a load test or invalidate its result; each message says what to do.
 EXPECTED_ERRORS = (
     *TARGET_ERRORS,
@@ -236,7 +237,7 @@ def search_capacity(
 
     plan = create_trial_plan(start, 0)
     kinds = tuple(Traffic) if plan.has_cache and options.to in OWN_SITE else (None,)
-    minutes = TRIALS_USUAL * trial_s * len(conditions) * len(kinds) / 60
+    minutes = estimate_search_s(trial_s, conditions, len(kinds)) / 60
     description = f"from {start:g} visitors per second upwards, in trials of {trial_s:g} s (about {minutes:.0f} min)"
     if len(kinds) > 1:
         description += f", for {Traffic.MIX}, {Traffic.WORDPRESS} and {Traffic.STORED},"
@@ -274,6 +275,12 @@ def search_capacity(
         raise LoadNotStarted(incomplete)
     CapacityResult(header=header, searched=tuple(trials.searched), incomplete=incomplete).keep(folder)
     return folder
+
+
+def estimate_search_s(trial_s: float, conditions: Sequence[str], kinds: int) -> float:
+    """How long the searches take for so many kinds of traffic, with the waits after power cuts."""
+    settled_s = sum(outage.settled_s for condition in conditions if (outage := CONDITIONS[condition]))
+    return settled_s + len(conditions) * kinds * TRIALS_USUAL * (trial_s + TRIAL_OVERHEAD_S)
 
 
 def _search(trials: Trials, condition: str, start: float, traffic: Traffic | None) -> str:

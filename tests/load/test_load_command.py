@@ -589,3 +589,9 @@ def test_run_prints_its_report_as_json(session: Any, monkeypatch: pytest.MonkeyP
     with site() as server:
         result = run_command("run", "--to", url(server), "--out", str(tmp_path / "run"), "--json")
     assert result.stdout == (tmp_path / "run/report.json").read_text(), result.output
+
+
+def test_estimate_of_a_search_includes_the_time_between_trials_and_after_power_cuts():
+    conditions = list(campaign.CONDITIONS)
+    minutes = [round(campaign.estimate_search_s(5, chosen, 3) / 60) for chosen in (conditions[:1], conditions)]
+    assert minutes == [16, 55]
