@@ -30,5 +30,5 @@ class SharedQueries(Generic[Answer]):
         return answer
 
     def outdate(self) -> None:
-        """After a change: nobody else gets the answer of a query that began before it."""
+        """Call this after a write: later callers then start a new query, and do not wait for an older one."""
         self._pending = {}
