@@ -37,6 +37,11 @@ DNS_LABEL = "k8s-app=kube-dns"  # CoreDNS has the label of its predecessor
 CONTROL_PLANE_TAINT = "node-role.kubernetes.io/control-plane"
 FLANNEL_FOLDER = "/run/flannel"  # flannel writes subnet.env there when the node's network is ready; a reboot deletes it
 FLANNEL_MOVED = (0, 26, 4)  # its manifests name another registry from this version on
+# Runs its arguments when the API's Service accepts connections, and at the latest before the liveness probe gives up.
+AFTER_KUBE_PROXY = (
+    'for _ in `seq 30`; do busybox nc -w 1 "$KUBERNETES_SERVICE_HOST" "$KUBERNETES_SERVICE_PORT" </dev/null && break; '
+    'sleep 1; done; exec "$0" "$@"'
+)
 CONFIG_DIGEST = "haproof/config"  # annotation in kube-proxy's Pod template: a change of it replaces the Pods
 
 
@@ -103,13 +108,17 @@ def keep_address_steady(document: dict[str, Any], cni: Cni) -> dict[str, Any]:
 
 
 def configure_flannel(document: dict[str, Any], pod_subnet: IPv4Network) -> dict[str, Any]:
-    """Let flannel use the declared Pod subnet, and compare its packet filter rules every minute.
+    """Let flannel use the declared Pod subnet, wait for kube-proxy, and compare its packet filter rules every minute.
 
-    Its default of five seconds starts about four programs per second on six nodes: a tenth of a processor.
+    If flannel starts before kube-proxy has made its rules, it exits, and all Pods of the node wait for its back-off.
+    Comparing every five seconds, the default, starts four programs per second on six nodes: a tenth of a processor.
     """
     document = copy.deepcopy(document)
     if document["kind"] == "DaemonSet":
-        document["spec"]["template"]["spec"]["containers"][0]["args"].append("--iptables-resync=60")
+        container = document["spec"]["template"]["spec"]["containers"][0]
+        container["args"].append("--iptables-resync=60")
+        if "command" in container:
+            container["command"][:0] = ["sh", "-c", AFTER_KUBE_PROXY]
     elif document["kind"] == "ConfigMap":
         network, data = f'"Network": "{pod_subnet}"', document["data"]
         data["net-conf.json"] = re.sub(r'"Network": *"[^"]*"', network, data["net-conf.json"])
