@@ -817,6 +817,22 @@ def test_flannel_checks_iptables_rules_each_minute() -> None:
     assert containers[0]["args"] == ["--ip-masq"]
 
 
+@pytest.mark.parametrize(("refusals", "attempts"), [(0, 1), (3, 4), (1000, 30)])
+def test_flannel_starts_when_api_service_is_reachable_or_wait_is_over(tmp_path, refusals, attempts):
+    for name, script in {"busybox": f'echo "$*" >>calls; test $(wc -l <calls) -gt {refusals}', "sleep": ""}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    containers = [{"command": ["printf", "%s,"], "args": ["--iface-regex=a *"]}]
+    document = {"kind": "DaemonSet", "spec": {"template": {"spec": {"containers": containers}}}}
+    (changed,) = configure_flannel(document, IPv4Network("10.244.0.0/16"))["spec"]["template"]["spec"]["containers"]
+    service = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
+    output = subprocess.check_output(
+        changed["command"] + changed["args"], cwd=tmp_path, env=service | {"PATH": f"{tmp_path}:/usr/bin"}, text=True
+    )
+    assert output == "--iface-regex=a *,--iptables-resync=60,"
+    assert (tmp_path / "calls").read_text() == "nc -w 1 127.0.0.1 443\n" * attempts
+
+
 def test_flannel_uses_declared_pod_subnet() -> None:
     text = '{\n  "Network": "10.244.0.0/16",\n  "EnableNFTables": false,\n  "Backend": {\n    "Type": "vxlan"\n  }\n}\n'
     document = {"kind": "ConfigMap", "data": {"cni-conf.json": "{}", "net-conf.json": text}}
