@@ -51,4 +51,4 @@ def list_gaps(
         free_s = max(began_s, probe.ended_s if skipped else probe.intended_s)
         pending_until_s = max(pending_until_s, probe.ended_s)
     if until_s - pending_until_s > long_s:
-        yield pending_until_s, until_s
+        yield free_s, until_s  # probes were due while the last ones were pending, too
