@@ -126,6 +126,25 @@ def test_more_doubt_never_makes_a_drill_pass(record, doubts):
     assert passed == sorted(passed, reverse=True)
 
 
+@seeded
+@given(
+    records, st.floats(0, 20), st.floats(1, ROUND_S), st.floats(0, 3 * ROUND_S), st.sampled_from(["", "TimeoutError"])
+)
+@example({"name": "worker-power", "services": ("vip",), "round_s": ROUND_S}, 4, 100, 3 * ROUND_S, "TimeoutError")
+def test_overload_from_the_fault_to_the_end_never_fails_a_drill(record, wait_s, stopped_s, pause_s, error):
+    """Whatever became of the requests, and also if the probes stopped while some were pending."""
+    history = add_doubt(create_record(**record), "cpu_wait_percent", 0, 10 * ROUND_S)
+    requests = get_requests(history)
+    replaced = {id(request) for request in requests}
+    slow = [
+        request.model_copy(update={"ended_s": request.ended_s + wait_s, "error": error or request.error})
+        for request in requests
+        if not 0 <= request.intended_s - STEADY_S - stopped_s < pause_s
+    ]
+    finding = evaluate(History([*(event for event in history.events if id(event) not in replaced), *slow])).finding
+    assert finding.verdict is not Verdict.REFUTED, finding.reason
+
+
 def list_losses_past(limit, drill):
     """For each part of a limit, the losses that exceed it by the accuracy of the measurement and a little more."""
     service, interval_s, hold_s = (limit.service,), INTERVALS_S[limit.service], drill.hold_s
