@@ -15,13 +15,13 @@ from typing import Generic, Protocol, TypeVar
 
 from kubernetes.client.exceptions import ApiException
 
-from certificate.names import WATCHED
+from certificate.names import WATCHED, name_service
 from certificate.tolerances import STEADY_S
 from chaos.budgets import BudgetContext
 from chaos.drills import Drill
 from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.effect import SILENCING_FAULTS
-from chaos.evaluation.outages import explain_unsteady
+from chaos.evaluation.outages import explain_unsteady, group_by_service
 from chaos.evaluation.recovery import list_unrecovered
 from chaos.faults.journal import HealFailed, Journal
 from chaos.faults.selection import RoleSnapshot
@@ -286,7 +286,7 @@ class DrillEngine(ABC, Generic[Data]):
                 processes["probes"].send_plan(probe_plan)
                 running.enter_context(self._monitor.running())
                 running.callback(self._heal, event_writer)  # on exit, faults are undone before the recorders stop
-                self._await_first_results({probe.service for probe in probe_plan.probes}, len(writers))
+                self._await_first_results(intervals_s)
                 judged_s = {name: value for name, value in intervals_s.items() if not name.startswith(WATCHED)}
                 self._run_rounds(event_writer, rounds, judged_s)
                 self._start_phase(event_writer, "verification", self._steady_until_s)
@@ -453,17 +453,16 @@ class DrillEngine(ABC, Generic[Data]):
             why = str(error) or "interrupted"
             self.say(f"what the drill wrote could not be deleted; the next drill deletes it: {why}")
 
-    def _await_first_results(self, services: Collection[str], writers: int) -> None:
+    def _await_first_results(self, services: Collection[str]) -> None:
         """Wait for the first result of each probe and each writer; raises DeadlineExceeded."""
+        missing = set(services)
 
         def has_all_results() -> bool:
             self._monitor.wait()
-            results = self._read_results()
-            probed = {event.service for event in results if isinstance(event, ProbeResult)}
-            written = {event.item_type for event in results if isinstance(event, WriteResult)}
-            if missing := {*services} - probed:
-                raise NotYet(f"not probed yet: {', '.join(sorted(missing))}")
-            return len(written) == writers
+            missing.difference_update(group_by_service(self._read_results(), missing))
+            if missing:
+                raise NotYet(f"no result yet: {'; '.join(map(name_service, sorted(missing)))}")
+            return True
 
         poll("probes and writers running", has_all_results, timeout_s=FIRST_RESULTS_TIMEOUT_S, interval_s=0.2)
 

@@ -360,6 +360,15 @@ def test_drill_without_steady_phase_is_inconclusive(fake_target: FakeTarget) -> 
     fake_target.assert_healed()
 
 
+def test_drill_names_writer_without_any_result(fake_target, monkeypatch):
+    runner.plan_writes().writers.append(SimpleNamespace(kind="upload", interval_s=INTERVAL_S))
+    monkeypatch.setattr(runner, "FIRST_RESULTS_TIMEOUT_S", 2.0)
+    finding = fake_target.run().finding
+    assert finding.verdict is Verdict.INCONCLUSIVE
+    assert "last seen: no result yet: uploads by editors" in finding.reason
+    assert fake_target.history.select(FaultEvent) == ()
+
+
 def test_drill_first_undoes_faults_of_earlier_run(fake_target: FakeTarget) -> None:
     fake_target.journal.add([PendingHeal("power cut", MACHINES[0].vmid)])
     fake_target.powers.stop(MACHINES[0].vmid)
