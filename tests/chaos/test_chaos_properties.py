@@ -130,7 +130,7 @@ def test_more_doubt_never_makes_a_drill_pass(record, doubts):
 @given(
     records, st.floats(0, 20), st.floats(1, ROUND_S), st.floats(0, 3 * ROUND_S), st.sampled_from(["", "TimeoutError"])
 )
-@example({"name": "worker-power", "services": ("vip",), "round_s": ROUND_S}, 4, 100, 3 * ROUND_S, "TimeoutError")
+@example({"name": "connector-power", "services": ("vip",), "round_s": ROUND_S}, 4, 100, 3 * ROUND_S, "TimeoutError")
 def test_overload_from_the_fault_to_the_end_never_fails_a_drill(record, wait_s, stopped_s, pause_s, error):
     """Whatever became of the requests, and also if the probes stopped while some were pending."""
     history = add_doubt(create_record(**record), "cpu_wait_percent", 0, 10 * ROUND_S)
