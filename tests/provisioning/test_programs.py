@@ -60,7 +60,7 @@ NOT_INSTALLED = {
     """,
     "the shell": "case cd command echo eval exec exit export kill local mapfile printf read return set test trap wait",
     "the cloud image: without them, haproof cannot log in": "cloud-init sudo",
-    "run in a container, or on another computer": "docker-entrypoint.sh haproof python qm ssh wget",
+    "run in a container, or on another computer": "busybox docker-entrypoint.sh haproof python qm ssh wget",
     "words of messages, subcommands and other languages": """
         add and at for from has in include init invalid of on or print remove run see snapshots the to upgrade use with
         write
