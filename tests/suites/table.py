@@ -146,6 +146,14 @@ _PARTS = (
         after=(DELETE,),
     ),
     Part(
+        "takeover",
+        30,
+        "take over a target of the latest release",
+        (Step("pytest tests/target/test_takeover.py"),),
+        before=(DELETE,),
+        after=(DELETE,),
+    ),
+    Part(
         "faults",
         60,
         "interrupt builds at every action, and kill drills",
@@ -237,6 +245,7 @@ SUITES = {
     "mutations": ("sabotage",),
     "false-alarms": ("quiet",),
     "builds": ("upgrades", "faults"),
+    "releases": ("takeover",),
     "existing": ("predictions", "own-files", "home", "remedies"),
     "wordpress": ("plugins", "owner", "shop"),
     "emulator": ("vm", "emulation"),

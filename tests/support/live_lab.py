@@ -39,6 +39,16 @@ def run_haproof(*arguments, cwd=ROOT):
     return subprocess.run(command, cwd=cwd, env=variables, capture_output=True, text=True, timeout=900, check=False)
 
 
+def run_module(*words, cwd=ROOT):
+    """Run a module of the code in `cwd`, with its output shown; returns the exit code."""
+    return subprocess.run([sys.executable, "-m", *words], cwd=cwd, check=False).returncode
+
+
+def export_commit(commit, folder):
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+
+
 @contextmanager
 def changed(run, change, undo):
     """Call `run` with a change of the target, and with `undo` after the block, also if the change failed."""

@@ -16,7 +16,7 @@ from environments.roles import Role
 from provisioning.clients.wordpress import WordPressError
 from provisioning.session import open_session
 from provisioning.target.survey import UPGRADING
-from tests.support.live_lab import ROOT, build
+from tests.support.live_lab import ROOT, build, export_commit, run_module
 from tests.target.test_rebuild import back_up
 from tests.target.test_site_edits import Content, log_in_as_editor, publish_content
 
@@ -40,10 +40,6 @@ OFFER_UPDATE = r"""
     echo 'deb [trusted=yes] file:/srv/updates ./' > /etc/apt/sources.list.d/updates.list
 """
 STARTED = 'date +%s -d "$(systemctl show --property=UserspaceTimestamp --value)"'
-
-
-def run_module(*words, cwd=ROOT):
-    return subprocess.run([sys.executable, "-m", *words], cwd=cwd, check=False).returncode
 
 
 @pytest.fixture(scope="module")
@@ -86,8 +82,7 @@ def publish_posts(environment):
 
 
 def test_site_of_the_released_commit_runs_on_supported_versions(tmp_path, monkeypatch):
-    archive = subprocess.run(["git", "archive", RELEASED], cwd=ROOT, capture_output=True, check=True).stdout
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    export_commit(RELEASED, tmp_path)
     open_session("lab")
     monkeypatch.setenv("HAPROOF_LAB_SHARE", "1")
     assert run_module("provisioning", cwd=tmp_path) == 0
