@@ -149,7 +149,7 @@ _PARTS = (
         "takeover",
         30,
         "take over a target of the latest release",
-        (Step("pytest tests/target/test_takeover.py"),),
+        (Step("pytest -s tests/target/test_takeover.py"),),
         before=(DELETE,),
         after=(DELETE,),
     ),

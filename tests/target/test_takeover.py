@@ -1,4 +1,4 @@
-"""This version takes over a target of the latest release, with its posts, its backup and its certificate."""
+"""A target of the latest release is taken over, with its posts, its backup and its certificate."""
 
 import pytest
 
@@ -24,12 +24,12 @@ def test_target_of_the_latest_release_is_taken_over_with_nothing_lost(tmp_path, 
     export_commit(RELEASED, tmp_path)
     open_session(NAME)
     monkeypatch.setenv("HAPROOF_LAB_SHARE", "1")
-    assert run_module("haproof", "build", *ENV, cwd=tmp_path) == 0
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # the release refuses state of a later format
+    assert run_module("haproof", "certify", *ENV, "-k", "last_backup", cwd=tmp_path) == 0
+    certificate = (tmp_path / "out" / NAME / "latest").resolve()
     session = open_session(NAME)  # the target has its id now
     address = str(session.environment.wordpress.vip)
     content, backup = publish_content(session.environment), back_up(session)
-    assert run_module("haproof", "certify", *ENV, "--no-build", "-k", "last_backup", cwd=tmp_path) == 0
-    certificate = (tmp_path / "out" / NAME / "latest").resolve()
 
     assert run_module("haproof", "build", *ENV, "--yes") == 0
 
