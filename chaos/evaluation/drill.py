@@ -155,8 +155,10 @@ def _add_broken_promise(finding: Finding, services: Sequence[ServiceResult]) -> 
 
 def _unless_incomplete(service: ServiceResult, drill_findings: Sequence[Finding]) -> ServiceResult:
     """No service passes in a drill that is incomplete."""
-    incomplete = drill_findings and service.finding.verdict is Verdict.PROVEN
-    return replace(service, finding=drill_findings[0]) if incomplete else service
+    if not drill_findings:
+        return service
+    finding = drill_findings[0] if service.finding.verdict is Verdict.PROVEN else service.finding
+    return replace(service, finding=finding, unsent=None)
 
 
 def _find_loss_windows(

@@ -58,7 +58,10 @@ class RecordReadings:
             reason = self.seen.unmeasured.get(service, self._gaps[service])
         elif unsent and (worst := evaluate_service(service, self._worst, limits)).finding != seen.finding:
             reason = f"{name_service(service)}: not measured: {self._describe(unsent, worst.decisive)}"
-        return replace(seen, finding=Finding(Verdict.INCONCLUSIVE, reason)) if reason else seen
+        if not reason:
+            return seen
+        is_whole = service not in self._gaps and service not in self.seen.unmeasured
+        return replace(seen, finding=Finding(Verdict.INCONCLUSIVE, reason), unsent=tuple(unsent) if is_whole else None)
 
     def list_unrecovered(self) -> tuple[Finding, ...]:
         """The findings of services that did not work at the end of a round."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from certificate.names import name_service
 from certificate.tolerances import RESPONSE_MAX_S
 from chaos.evaluation.causes import find_causes
+from chaos.evaluation.doubt import Doubt
 from chaos.evaluation.injected import WITHOUT_OUTAGE, InjectedFault, group_rounds
 from chaos.evaluation.loss import RoundLoss, find_forgiven, is_delay_only, measure_round, start_at_fault
 from chaos.evaluation.outages import Outage
@@ -25,7 +26,8 @@ class ServiceResult:
     `down_s` and `partial_s` are those of the round that lost most, and `allowed` is the longest limit. `rounds` has the
     loss and the limit of each. `restored_s`: the longest time from a fault, or from undoing it, until recovery.
     `forgiven` is the one of `outages` that is shown, but too short to count. `decisive` is the one with which the
-    service broke a rule.
+    service broke a rule. If the result is in doubt although the record has all requests, `unsent` has the times in
+    which they did not reach the target.
     """
 
     name: str
@@ -39,6 +41,13 @@ class ServiceResult:
     rounds: tuple[tuple[RoundLoss, TimeLimit | None], ...] = ()
     forgiven: Outage | None = None
     decisive: Outage | None = None
+    unsent: tuple[Doubt, ...] | None = None
+
+    def was_measured(self, began_s: float, ended_s: float) -> bool:
+        """Whether an outage in this time would have been seen."""
+        if self.unsent is None:
+            return self.finding.verdict is not Verdict.INCONCLUSIVE
+        return not any(doubt.overlap_s(began_s, ended_s) >= 0 for doubt in self.unsent)
 
     @property
     def applied(self) -> TimeLimit | None:

@@ -12,16 +12,14 @@ from chaos.evaluation.injected import InjectedFault, group_rounds
 from chaos.evaluation.outages import CONSECUTIVE_FAILURES
 from chaos.record.history import CLOUDFLARE, EMULATED, History, ProbeResult, StateChange
 from chaos.services import EDITORS
-from common.verdict import Verdict
 
 PAGE_INTERVAL_S = 1.0  # between two probes of a page
 
 
 def measure_impact(history: History, result: DrillResult, *, until_s: float = math.inf) -> Impact:
     """What failed in a drill, and what visitors noticed; `until_s` is the end of a round that `result` is about."""
-    services = {
-        one.name: one for one in result.services if one.outages or one.finding.verdict is not Verdict.INCONCLUSIVE
-    }
+    began_s = min((fault.inject_began_s for fault in result.faults), default=-math.inf)
+    services = {one.name: one for one in result.services if one.outages or one.was_measured(began_s, until_s)}
     waits_s = _find_longest_waits(history, result.faults, until_s)
     losses = {
         way: _measure_loss([services[name] for name in names if name in services], result.faults, waits_s)

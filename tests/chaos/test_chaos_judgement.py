@@ -229,6 +229,26 @@ def test_each_machine_has_its_own_budget() -> None:
         ]
 
 
+@pytest.mark.parametrize(
+    ("change", "is_measured"),
+    [
+        (lambda probe: probe, True),
+        (lambda probe: probe.model_copy(update={"error": "OSError: [Errno 24] Too many open files"}), False),
+        (lambda _: None, False),
+    ],
+    ids=["served", "not sent", "not recorded"],
+)
+def test_doubt_about_one_round_does_not_hide_what_another_one_measured(change, is_measured):
+    probes = [change(probe) if 12 <= probe.intended_s < 19 else probe for probe in failed_probes((22.1, 26))]
+    taken = [StateChange(subject=CPU_TIME, state=CPU_TIME_TAKEN, at_s=22.0)]
+    record = history(power_cut(11.0, 16.0), power_cut(22.0, 27.0), filter(None, probes), budget(1), taken)
+    result = evaluate_record(record)
+    first, second = measure_rounds(record, result)
+    assert result.finding.verdict is Verdict.INCONCLUSIVE
+    assert (first.worst and str(first.worst)) == ("visitors notice nothing" if is_measured else None)
+    assert second.worst.down_s == pytest.approx(3.9, abs=0.2)
+
+
 def test_slow_page_is_tolerated_longer_than_slow_response() -> None:
     def evaluate_delay(service: str) -> Verdict:
         delayed_probes = [
