@@ -10,9 +10,10 @@ def cluster(environment):
         yield running
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def installed_site(cluster, tmp_path_factory) -> PluginSite:
-    return PluginSite.install(cluster, tmp_path_factory.mktemp("site"), "site")
+    folder = tmp_path_factory.mktemp("site")
+    return PluginSite.install(cluster, folder, folder.name)
 
 
 @pytest.fixture
