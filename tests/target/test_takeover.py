@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.upgrades]
 RELEASED = "a9dca51"
 NAME = "cached"  # it has every role, and page caches
 ENV = ("--env", NAME)
+INCONCLUSIVE = 6  # the exit code of a certification with one scenario, which proves no promise
 
 
 def list_runs():
@@ -25,7 +26,7 @@ def test_target_of_the_latest_release_is_taken_over_with_nothing_lost(tmp_path, 
     open_session(NAME)
     monkeypatch.setenv("HAPROOF_LAB_SHARE", "1")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # the release refuses state of a later format
-    assert run_module("haproof", "certify", *ENV, "-k", "last_backup", cwd=tmp_path) == 0
+    assert run_module("haproof", "certify", *ENV, "-k", "last_backup", cwd=tmp_path) == INCONCLUSIVE
     certificate = (tmp_path / "out" / NAME / "latest").resolve()
     session = open_session(NAME)  # the target has its id now
     address = str(session.environment.wordpress.vip)
