@@ -229,6 +229,9 @@ def remove_server_fields(document: dict[str, Any]) -> dict[str, Any]:
         for key, value in document.get("metadata", {}).items()
         if key not in ("managedFields", "resourceVersion", "generation", "uid", "creationTimestamp")
     }
+    if annotations := metadata.get("annotations"):
+        generation = "deprecated.daemonset.template.generation"
+        metadata["annotations"] = {key: value for key, value in annotations.items() if key != generation}
     return {**{key: value for key, value in document.items() if key != "status"}, "metadata": metadata}
 
 

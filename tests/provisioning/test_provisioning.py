@@ -653,6 +653,11 @@ def test_server_fields_are_removed_before_comparison() -> None:
     assert remove_server_fields(live) == {"kind": "X", "metadata": {"name": "a"}, "spec": {}}
 
 
+def test_generation_of_a_daemon_set_is_no_change():
+    live = {"metadata": {"annotations": {"deprecated.daemonset.template.generation": "2", "own": "1"}}}
+    assert remove_server_fields(live) == {"metadata": {"annotations": {"own": "1"}}}
+
+
 def test_manually_added_fields_are_reported() -> None:
     """Server-side apply keeps undeclared fields; controllers complete objects, and restarts add annotations."""
     declared = {"spec": {"type": "LoadBalancer", "ports": [{"port": 80, "protocol": "TCP"}], "template": {}}}
