@@ -147,7 +147,7 @@ _PARTS = (
     ),
     Part(
         "takeover",
-        30,
+        40,
         "take over a target of the latest release",
         (Step("pytest -s tests/target/test_takeover.py"),),
         before=(DELETE,),
