@@ -46,15 +46,27 @@ def in_parallel(items: Sequence[Item], work: Callable[[Item], Any]) -> None:
     After Ctrl-C, `work` sends no further command, nor any request to the hypervisor that changes something. The
     KeyboardInterrupt is raised when the current ones have finished, because the caller then releases its lock.
     """
-    interrupted = Event()
+    interrupted, released = Event(), Event()
+
+    def work_when_released(item: Item) -> None:
+        released.wait()  # the pool does not wait for a thread whose start was interrupted
+        if not interrupted.is_set():
+            work(item)
+
     with ThreadPoolExecutor(max(1, len(items)), initializer=INTERRUPTED.set, initargs=(interrupted,)) as pool:
-        waiting = [pool.submit(work, item) for item in items]
-        while not all(future.done() for future in waiting):
-            try:
-                wait(waiting)
-            except KeyboardInterrupt:
-                LOG.warning("interrupted: waiting until the current changes have finished, which may take minutes")
-                interrupted.set()
+        try:
+            waiting = [pool.submit(work_when_released, item) for item in items]
+            while not all(future.done() for future in waiting):
+                try:
+                    released.set()
+                    wait(waiting)
+                except KeyboardInterrupt:
+                    interrupted.set()
+                    LOG.warning("interrupted: waiting until the current changes have finished, which may take minutes")
+        except BaseException:
+            interrupted.set()
+            released.set()
+            raise
     if interrupted.is_set():
         raise KeyboardInterrupt
     for future in waiting:

@@ -26,6 +26,7 @@ from provisioning.actions.machines import (
     MachinesReachable,
     MachinesRunning,
     TemplateMade,
+    in_parallel,
 )
 from provisioning.build import BuildResult, run_actions
 from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
@@ -282,6 +283,22 @@ def test_interrupted_build_ends_with_its_running_changes_and_starts_no_others(si
         site.actions()[2].apply()
     assert {task.exitstatus for task in site.lab.hypervisor.tasks} == {"OK"}
     assert {config["tags"] for config in read_configs(site).values()} == {TEMPLATE_TAG}, "a clone was configured"
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, RuntimeError])
+def test_no_change_begins_if_not_all_threads_were_started(monkeypatch, error):
+    start, started, changed = threading.Thread.start, [], []
+
+    def start_and_fail(thread):
+        start(thread)
+        started.append(thread)
+        raise error
+
+    monkeypatch.setattr(threading.Thread, "start", start_and_fail)
+    with pytest.raises(error):
+        in_parallel(["first", "second"], changed.append)
+    started[0].join(10)
+    assert (changed, started[0].is_alive()) == ([], False)
 
 
 def test_name_servers_that_are_no_longer_declared_are_removed(site: Site) -> None:
