@@ -13,56 +13,32 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from common.poll import poll
+from environments.load import find_environment, load_environment
 from lab import provider
 from lab.daemon.lock import find_running_daemon
 from lab.paths import Paths
+from provisioning import bringup
 from provisioning.actions.kubeadm import MARKER
+from provisioning.target.state import State
 from tests.support.live_lab import ROOT, build, create_api_client, run_in_lab
 from tests.support.processes import list_children
 
 pytestmark = [pytest.mark.lab, pytest.mark.faults]
-# Builds are interrupted at each of these, once by Ctrl-C and once by kill -9.
-ACTIONS = (
-    "file compared with the target",
-    "template",
-    "machines cloned",
-    "machines configured",
-    "machines running",
-    "machines reachable",
-    "file compared with the disks",
-    "machines prepared",
-    "NDB cluster started",
-    "database and its user",
-    "first control plane",
-    "Kubernetes API",
-    "pod network",
-    "strictARP",
-    "kubelet settings",
-    "control planes joined",
-    "workers joined",
-    "worker labels",
-    "removed machines stopped",
-    "cluster DNS spread",
-    "MetalLB",
-    "MetalLB pool",
-    "cluster ready",
-    "public host during the change",
-    "site declared",
-    "site running",
-    "former passwords and accounts",
-    "site installed",
-    "title and administrator",
-    "administration guarded",
-    "tunnel declared",
-    "connector running",
-    "public host answers",
-    "machines restarted",
-    "target recorded",
-)
+
+
+def list_actions():
+    """Return the names of the actions of a build; needs no lab."""
+    with mock.patch.object(bringup, "ProxmoxClient"):
+        actions = bringup.create_actions(load_environment(find_environment("lab")), State(Path("/nonexistent")))
+    return tuple(action.name for action in actions)
+
+
+ACTIONS = list_actions()  # builds are interrupted at each of these, once by Ctrl-C and once by kill -9
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -104,7 +80,7 @@ def test_interrupted_build_exits_without_traceback(action: str, signal_number: s
     exit_code, output = interrupt_build(action, signal_number)
     assert "build stopped at" not in output, output
     # At one of the last actions, the build may finish before the signal arrives, or receive it while it exits.
-    finished = re.search(r"^\d+ changed$", output, re.MULTILINE) is not None
+    finished = re.search(r"^(changes made: \d+|nothing changed)$", output, re.MULTILINE) is not None
     assert exit_code in (
         {0, -signal_number} if finished else {130 if signal_number is signal.SIGINT else -signal_number}
     ), output
