@@ -93,15 +93,12 @@ class Files:
         return int(self.on_client(f"wc -l < {ACKNOWLEDGED}"))
 
     def wait_for_writes(self, timeout_s: float) -> None:
-        """Wait until the server acknowledges new writes."""
-        before = self.count_acknowledged()
+        """Wait until the server acknowledges five new writes.
 
-        def has_new_writes() -> bool:
-            if (count := self.count_acknowledged()) < before + 5:
-                raise NotYet(f"{count - before} writes")
-            return True
-
-        poll("writing", has_new_writes, timeout_s=timeout_s, interval_s=1)
+        With one login: without KVM, each takes seconds, and SSH can time out while the other machine boots.
+        """
+        output = self.on_client(f"timeout {timeout_s} tail -n 0 -F {ACKNOWLEDGED} | head -n 5")
+        assert len(output.split()) == 5, f"acknowledged within {timeout_s} s: {output.split()}"
 
     def find_lost(self) -> set[str]:
         """Return the acknowledged numbers that are missing on the server."""
@@ -196,6 +193,7 @@ def test_acknowledged_writes_survive_fault_and_mount_recovers(files: Files, faul
 
 def test_prepared_machine_has_parts_missing_from_cloud_image(files: Files) -> None:
     """Findings F9, F10, F13, F14: nftables, the guest agent, a CPU with AES, a readable configuration drive."""
+    files.session.shell.run(files.server, "cloud-init status --wait")  # NFS works before the last boot has ended
     files.on_server("nft list ruleset")
     agent = create_api_client(files.env).nodes("pve").qemu(files.server.vmid).agent
     agent.ping.post()
