@@ -155,7 +155,7 @@ _PARTS = (
     ),
     Part(
         "faults",
-        60,
+        115,
         "interrupt builds at every action, and kill drills",
         (
             Step(
@@ -224,7 +224,7 @@ _PARTS = (
     ),
     Part(
         "vm",
-        20,
+        30,
         "faults of the kernel's NFS in virtual machines",
         (Step("pytest tests/target/test_virtual_machines.py"), DELETE),
         before=(DELETE,),
@@ -244,8 +244,8 @@ SUITES = {
     "outages": ("ruler", "drills"),
     "mutations": ("sabotage",),
     "false-alarms": ("quiet",),
-    "builds": ("upgrades", "faults"),
-    "releases": ("takeover",),
+    "builds": ("faults",),
+    "releases": ("takeover", "upgrades"),
     "existing": ("predictions", "own-files", "home", "remedies"),
     "wordpress": ("plugins", "owner", "shop"),
     "emulator": ("vm", "emulation"),

@@ -1,7 +1,7 @@
 """Interrupted builds: the next build completes the target, and the one after it changes nothing.
 
-`make faults` runs these tests in half an hour: kubeadm waits long for members that joined only partly. The tests depend
-on their order and leave a complete target. `make faults` starts without machines, so each action has something to do.
+`make faults` runs these tests, from a lab without machines. They take an hour or more: each build checks all earlier
+actions again. The tests depend on their order and leave a complete target.
 """
 
 import os
