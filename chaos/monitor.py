@@ -81,6 +81,7 @@ class SafetyMonitor:
     list_silenced: Callable[[], Sequence[Machine]] = tuple
     _unsafe: threading.Event = field(default_factory=threading.Event, init=False)
     _finished: threading.Event = field(default_factory=threading.Event, init=False)
+    _listing: threading.Lock = field(default_factory=threading.Lock, init=False)
     _reason: str = field(default="", init=False)
     _states: dict[str, str] = field(default_factory=dict, init=False)
     _parts: Mapping[str, str] = field(default_factory=dict, init=False)
@@ -98,12 +99,12 @@ class SafetyMonitor:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run all checks. On exit, it tells the recorders to stop, and only then waits for the last check."""
-        checks: tuple[tuple[float, Callable[[], None]], ...] = (
+        checks: tuple[tuple[float, Callable[[], object]], ...] = (
             (VISITORS_CHECK_INTERVAL_S, self._check_this_computer),
             (VISITORS_CHECK_INTERVAL_S, self._check_visitors),
             (CHECK_INTERVAL_S, self._check_machines),
             (ROLES_CHECK_INTERVAL_S, self._check_parts),
-            (CHECK_INTERVAL_S, self.check_silence),
+            (CHECK_INTERVAL_S, self._check_silence),
             (ROLES_CHECK_INTERVAL_S, lambda: self._record(self.target.announcer_and_leader())),
         )
         threads = [background.start(partial(self._repeat, *check)) for check in checks]
@@ -129,12 +130,20 @@ class SafetyMonitor:
         require_healthy(self._parts)
         return self.target.check_healthy()
 
-    def check_silence(self) -> None:
-        """Record whether the faults have their effect."""
-        for change in ask_machines(self.target.session.environment, self.list_silenced()):
-            self.event_writer.record(change)
+    def check_effect(self) -> None:
+        """Record the effect of a new fault at once: a short one may end before the next regular check."""
+        if not self._check_silence():
+            self._check_machines()
 
-    def _repeat(self, interval_s: float, check: Callable[[], None]) -> None:
+    def _check_silence(self) -> bool:
+        """Record whether the machines that should be silent answer; False if one cannot be asked."""
+        machines = self.list_silenced()
+        changes = ask_machines(self.target.session.environment, machines)
+        for change in changes:
+            self.event_writer.record(change)
+        return len(changes) == len(machines)
+
+    def _repeat(self, interval_s: float, check: Callable[[], object]) -> None:
         try:
             while not self._finished.wait(interval_s):
                 check()
@@ -170,15 +179,18 @@ class SafetyMonitor:
             self._stop_drill(f"the healer has exited (exit code {code}), so the faults would stay if this process died")
 
     def _check_machines(self) -> None:
-        try:
-            down = self.target.list_machines_down()
-        except UNREACHABLE_ERRORS as error:
-            self._failed_checks += 1
-            if self._failed_checks == FAILED_CHECKS_MAX:
-                self._stop_drill(f"the hypervisor no longer reports which machines are down: {type(error).__name__}")
-            return
-        self._failed_checks = 0
-        self._record({MACHINES: f"{DOWN_PREFIX}{', '.join(down)}" if down else HEALTHY_STATE})
+        with self._listing:  # else an older list could be recorded after a newer one
+            try:
+                down = self.target.list_machines_down()
+            except UNREACHABLE_ERRORS as error:
+                self._failed_checks += 1
+                if self._failed_checks == FAILED_CHECKS_MAX:
+                    self._stop_drill(
+                        f"the hypervisor no longer reports which machines are down: {type(error).__name__}"
+                    )
+                return
+            self._failed_checks = 0
+            self._record({MACHINES: f"{DOWN_PREFIX}{', '.join(down)}" if down else HEALTHY_STATE})
         if len(down) > self._permitted.machines_down_max:
             self._stop_drill(f"more machines are down than chaos.machines_down_max allows (down: {', '.join(down)})")
 

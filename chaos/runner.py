@@ -529,7 +529,7 @@ class DrillEngine(ABC, Generic[Data]):
         self.say(f"injected {fault.kind.name} of {fault.label} for {fault.step.hold_s:g} s")
         if fault.kind.name in SILENCING_FAULTS:
             self._silencing.append(fault)
-            self._monitor.check_silence()
+            self._monitor.check_effect()
         if self.observe:
             self.observe(fault.machines)
         return started_s

@@ -658,6 +658,14 @@ def test_machine_that_answers_without_power_makes_the_drill_inconclusive(fake_ta
     assert fake_target.run().finding == Finding(Verdict.INCONCLUSIVE, reason)
 
 
+def test_fault_between_two_checks_is_seen_on_a_machine_that_cannot_be_asked(fake_target, monkeypatch):
+    monkeypatch.setattr(monitor, "ask_machines", lambda *_: [])  # as for machines that share an address
+    monkeypatch.setattr(monitor, "CHECK_INTERVAL_S", 600)
+    assert fake_target.run().finding.verdict is Verdict.PROVEN
+    states = [change.state for change in fake_target.history.select(StateChange) if change.subject == monitor.MACHINES]
+    assert states == [f"{state.DOWN_PREFIX}srv-tunnel01"]
+
+
 def test_check_that_does_not_finish_is_no_failure_of_the_target(fake_target):
     fake_target.on_fault = lambda: fake_target.states.update(nodes=state.TIMED_OUT)
     finding = fake_target.run().finding
