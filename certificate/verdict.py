@@ -6,7 +6,7 @@ from enum import IntEnum, StrEnum
 from typing import Protocol
 
 from certificate.promises import Promise
-from common.verdict import FailureSeen, Finding, Gap, NotTested, Verdict
+from common.verdict import FailureSeen, Finding, Gap, Inconclusive, NotTested, Verdict
 from provisioning.action import read_response_body
 
 DRILL, POWER_CUT, CORE = "drill", "power_cut", "core"  # tags of scenarios
@@ -101,6 +101,8 @@ def classify_error(error: BaseException, *, during_steps: bool) -> Finding:
     message = read_error_message(error)
     if isinstance(error, AssertionError | FailureSeen) and during_steps:
         return Finding(Verdict.REFUTED, message)
+    if isinstance(error, Inconclusive):
+        return Finding(Verdict.INCONCLUSIVE, message)
     return Finding(Verdict.INCONCLUSIVE, f"{type(error).__name__}: {message}")
 
 

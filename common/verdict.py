@@ -35,6 +35,10 @@ class FailureSeen(Exception):
     """The target responded with an error of its own. That refutes a scenario, as an assertion does."""
 
 
+class Inconclusive(Exception):
+    """What was measured has no answer for a step; the message is the reason."""
+
+
 class Verdict(StrEnum):
     """The verdict of a scenario or a promise. Of several verdicts, the one that is first in this list decides."""
 

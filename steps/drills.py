@@ -29,7 +29,7 @@ from chaos.record.history import History
 from chaos.runner import DrillRun, Observer, build_command
 from chaos.services import API, DATA, FILES, ORIGIN, PAGES, PUBLIC, PUBLIC_LONG_TIMEOUT, VISITORS, WRITES
 from common.provider_interface import ProviderError
-from common.verdict import Finding, NotApplicable, NotTested, Verdict
+from common.verdict import Finding, Inconclusive, NotApplicable, NotTested, Verdict
 from environments.load import EnvironmentInvalid
 from environments.model import NO_EDGE
 from environments.permission import explain_denial
@@ -40,10 +40,6 @@ from provisioning.target.state import EnvironmentLocked
 
 CORE, ALL = "core", "all"
 OWN_SITE = "own_site"  # the marker of the scenarios of a site that haproof did not build
-
-
-class Inconclusive(Exception):
-    """The drill's record has no answer for a step; the message is the reason."""
 
 
 @dataclass(frozen=True)

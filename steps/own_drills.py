@@ -16,8 +16,9 @@ from certificate.pytest_plugin import OWN_SCENARIO, OWN_SCENARIOS
 from certificate.verdict import DRILL, OWN_DRILL
 from chaos.own.drills import OwnDrill, load_own_drills
 from chaos.own.feature import FeatureInvalid
+from common.verdict import Inconclusive
 from environments.load import EnvironmentInvalid
-from steps.drills import DrillRunner, Inconclusive
+from steps.drills import DrillRunner
 
 MODULE = Path(__file__).resolve().parents[1] / "features/test_promises.py"  # it gets a test for each drill
 OWN_DRILLS = pytest.StashKey[list[OwnDrill]]()

@@ -41,7 +41,7 @@ from chaos.existing.state import SiteState
 from chaos.planning import DrillNotStarted
 from chaos.state import HEALTHY_STATE, UNFINISHED, is_late
 from common.provider_interface import ProviderError
-from common.verdict import Finding, Gap, NotTested, Verdict
+from common.verdict import Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, is_own_site
 from environments.roles import Role
 from environments.site import OTHER, SiteMachine
@@ -49,7 +49,7 @@ from environments.validation import InvalidSetting
 from provisioning.action import ActionFailed
 from provisioning.existing.session import SiteSession, open_site
 from provisioning.existing.weak_points import explain_one_node
-from steps.drills import OWN_SITE, DrillRunner, Inconclusive, check_finding, whole_again
+from steps.drills import OWN_SITE, DrillRunner, check_finding, whole_again
 from steps.own_drills import MODULE, OwnDrillTest
 
 FILE = "any site"  # in place of a feature file's name

@@ -17,7 +17,7 @@ from certificate.promises import Promise, list_scenarios, needs_page_cache
 from certificate.verdict import NOT_SELECTED, classify_error, evaluate, select_deciding_finding
 from chaos.drills import DRILLS
 from common.poll import DeadlineExceeded
-from common.verdict import Emulated, Finding, Gap, NotTested, Verdict
+from common.verdict import Emulated, Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import AddressRange, Machine
 from environments.roles import Role
@@ -82,6 +82,7 @@ def test_only_failed_assertion_in_step_refutes_promise() -> None:
         Verdict.NOT_TESTED, "no token", Gap.IMPOSSIBLE
     )
     assert classify_error(Emulated("a container"), during_steps=True) == EMULATED
+    assert classify_error(Inconclusive("no probe"), during_steps=True) == Finding(Verdict.INCONCLUSIVE, "no probe")
 
 
 def test_reason_of_api_error_contains_response_body() -> None:
