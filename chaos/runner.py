@@ -154,6 +154,8 @@ def plan_drill(
 
 
 def _explain_stop(error: BaseException) -> str:
+    if isinstance(error, KeyboardInterrupt):
+        return "it was interrupted"
     is_expected = isinstance(error, TargetFailed | DrillStopped | DeadlineExceeded)
     return str(error) if is_expected else f"{type(error).__name__}: {error}"
 

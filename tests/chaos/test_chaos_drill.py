@@ -565,7 +565,7 @@ def test_ctrl_c_heals_and_evaluates(fake_target: FakeTarget) -> None:
     fake_target.on_fault = Mock(side_effect=KeyboardInterrupt)
     finding = fake_target.run().finding
     assert finding.verdict is Verdict.INCONCLUSIVE
-    assert "the drill stopped early: KeyboardInterrupt" in finding.reason
+    assert "the drill stopped early: it was interrupted" in finding.reason
     assert "never undone" not in finding.reason
     assert [fault.step for fault in fake_target.history.select(FaultEvent)] == ["inject", "injected", "heal", "healed"]
     assert fake_target.pending_at_recorder_exit == [], "the drill healed only after the recorders had exited"
