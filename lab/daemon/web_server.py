@@ -1,12 +1,16 @@
 """uvicorn for servers that run beside the guests all the time."""
 
 import asyncio
+import socket
 from collections.abc import Callable
 from contextlib import suppress
 
 import uvicorn
 
 TICK_S = 1.0  # renews the header Date
+# Every client of TLS 1.3 has it. Some computers prefer P-384, which takes OpenSSL 3.0 four times as long, and in an
+# outage each probe makes a handshake.
+TLS_GROUP = "prime256v1"
 
 
 class WebServer(uvicorn.Server):
@@ -27,6 +31,12 @@ class WebServer(uvicorn.Server):
         if value and self._wake_up:
             with suppress(RuntimeError):  # it has stopped, and its event loop is closed
                 self._wake_up()
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        """Start to accept connections."""
+        if self.config.ssl:
+            self.config.ssl.set_ecdh_curve(TLS_GROUP)
+        await super().startup(sockets)
 
     async def main_loop(self) -> None:
         """Wait until the server must stop."""

@@ -1,6 +1,8 @@
 """How the lab shares CPU time, and whether a computer has enough of it."""
 
 import asyncio
+import socket
+import ssl
 from pathlib import Path
 from unittest import mock
 
@@ -14,6 +16,7 @@ from lab.daemon.capacity import Processors
 from lab.daemon.cgroup import Cgroup, Hierarchy
 from lab.guests.cpu_weight import BOOT_MAX_S, FACTOR_MIN, Activity, Boot, CpuWeight
 from tests.benchmarks.cpu_shares import name_part
+from tests.support.lab_client import LabClient
 
 RESERVE_CORES = 0.1
 
@@ -158,3 +161,19 @@ def test_web_server_stops_without_waiting_for_its_next_tick(monkeypatch: pytest.
 )
 def test_benchmark_names_a_process_by_its_program(command: str, part: str) -> None:
     assert name_part(command.split()) == part
+
+
+def test_servers_use_a_fast_key_exchange_whatever_this_computer_prefers(tmp_path):
+    with LabClient(tmp_path).served() as (port, ca):
+
+        def connect(group):
+            context = ssl.create_default_context(cafile=ca)
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Proxmox VE's CA has no key usage
+            context.set_ecdh_curve(group)
+            plain = socket.create_connection(("127.0.0.1", port), 30)
+            with context.wrap_socket(plain, server_hostname="127.0.0.1") as connection:
+                return connection.version()
+
+        assert connect("prime256v1") == "TLSv1.3"
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            connect("secp384r1")
