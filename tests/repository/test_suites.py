@@ -21,7 +21,7 @@ from tests.suites.pages import GENERATED, PAGE, README, render_pages
 from tests.suites.process import run_process
 from tests.suites.results import FILE, NoResult, add_result, read_certification, read_results
 from tests.suites.runner import Run
-from tests.suites.table import DELETE, PARTS, SUITES, Part, Step
+from tests.suites.table import ALIASES, DELETE, PARTS, SUITES, Part, Step
 from tests.support.certified import write_run
 
 ROOT = Path(__file__).parents[2]
@@ -75,13 +75,14 @@ def write_certificate(root, **changes):
 def test_suites_fit_two_hours_and_run_each_part_once():
     assert max(sum(PARTS[name].minutes for name in names) for names in SUITES.values()) <= 120
     names = [name for names in SUITES.values() for name in names]
-    assert sorted(names) == sorted(PARTS.keys() - {"certify-cached"}), "the part `cache` certifies that design"
+    assert sorted(names) == sorted(PARTS)
     assert not SUITES.keys() & PARTS.keys()
 
 
 def test_table_has_the_targets_of_make_and_the_files_that_make_test_leaves_out():
     makefile = (ROOT / "Makefile").read_text()
-    assert set(re.search(r"^(drills .*): setup", makefile, re.MULTILINE)[1].split()) <= PARTS.keys()
+    assert set(re.search(r"^(drills .*): setup", makefile, re.MULTILINE)[1].split()) <= {*PARTS, *ALIASES}
+    assert set(ALIASES.values()) <= {*PARTS, *SUITES}
     words = {word for part in PARTS.values() for step in part.steps for word in step.command.split()}
     assert [word for word in words if word.startswith("tests/") and not (ROOT / word).exists()] == []
     markers = set(re.findall(r"not (\w+)", re.search("USUAL := .*", makefile)[0])) - words

@@ -39,6 +39,7 @@ STOP, DELETE = Step("python -m lab down"), Step("python -m lab down --delete")
 # Only for tests that do not depend on each other: those that passed with the same code do not run again.
 CONTINUED = "python -m pytest -p tests.support.unfinished_run"
 ON_CACHED = "--env cached --chaos cached"
+BUILD_CACHED = Step("python -m haproof build --env cached")
 WITH_PLUGINS = {"HAPROOF_PLUGINS": "{PLUGINS}"}
 FOLDERS = {"SITE": "docs/import.md", "PLUGINS": "docs/plugins.md"}  # with the pages that describe them
 
@@ -89,22 +90,40 @@ _PARTS = (
         ),
     ),
     Part(
-        "cache",
-        105,
-        "certify cached.toml; drill and measure its caches",
+        "stampede",
+        5,
+        "the page cache's timers and fetches, on loopback",
         (
             Step("pytest tests/provisioning/test_page_cache_waits.py", only_loopback=True),
             Step("python -m tests.benchmarks.stampede", only_loopback=True),
-            DELETE,
-            Step(f"pytest {ON_CACHED}", certifies="cached"),
-            Step(f"python -m haproof chaos run each-machine {ON_CACHED}"),
+        ),
+    ),
+    Part(
+        "each-machine",
+        40,
+        "cut the power of each machine of cached.toml",
+        (Step(f"python -m haproof chaos run each-machine {ON_CACHED}"),),
+        before=(BUILD_CACHED,),
+    ),
+    Part(
+        "page-cache",
+        20,
+        "measure and test the caches of cached.toml",
+        (
             Step(f"python -m tests.benchmarks.page_cache {ON_CACHED}"),
-            Step(f"python -m haproof load capacity --degraded {ON_CACHED}"),
             Step(f"pytest tests/sabotage -k full_caches {ON_CACHED}"),
             Step("pytest tests/target/test_shop_behind_caches.py --env cached"),
             DELETE,
         ),
+        before=(BUILD_CACHED,),
         exports=WITH_PLUGINS,
+    ),
+    Part(
+        "capacity",
+        110,
+        "find the capacity of cached.toml, also degraded",
+        (Step(f"python -m haproof load capacity --degraded {ON_CACHED}"), DELETE),
+        before=(BUILD_CACHED,),
     ),
     Part(
         "hypervisor-lost",
@@ -233,13 +252,15 @@ _PARTS = (
     Part("emulation", 30, "the lab's guests, daemon and NFS client", (Step("pytest tests -m emulation"),)),
 )
 PARTS = {part.name: part for part in _PARTS}
-ALIASES = {"upgrade": "upgrades", "update": "upgrades"}  # these drills need the site that their part prepares
+# The drills `upgrade` and `update` need the site that their part prepares. `cache` is a released target of make.
+ALIASES = {"upgrade": "upgrades", "update": "upgrades", "cache": "cached"}
 
 # Each begins with an empty lab. A part that changes the target for good comes after those that share it.
 SUITES = {
     "lab": ("certify-lab", "incidents", "neighbours", "rebuild", "hosts"),
     "ha": ("edits", "certify-ha"),
-    "cached": ("cache",),
+    "cached": ("stampede", "certify-cached", "each-machine", "page-cache"),
+    "load": ("capacity",),
     "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
     "outages": ("ruler", "drills"),
     "mutations": ("sabotage",),
