@@ -1,6 +1,7 @@
 # What people and CI run. Every target sets up what it needs, on a fresh Debian machine too.
 SHELL := /bin/bash
-PYTHON ?= python3
+# Debian's is optimised by profile. With one of pyenv, probes and emulations take CPU time that the lab's machines need.
+PYTHON ?= /usr/bin/python3
 VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7

@@ -1,7 +1,7 @@
 """Estimates whether this computer has the CPU time for the drills of an environment.
 
 Computers are compared in reference cores: one of them takes REFERENCE_S for `_work`, as a virtual core of an
-AMD EPYC with 2.45 GHz does while all of its cores are busy.
+AMD EPYC with 2.45 GHz does with Debian 12's Python while all of its cores are busy.
 """
 
 import json
@@ -16,7 +16,7 @@ from pathlib import Path
 from environments.model import Environment
 from environments.roles import Role
 
-REFERENCE_S = 0.010
+REFERENCE_S = 0.008
 ROUNDS = 75
 # A virtual core has this part of its best speed while another machine uses the other thread of the physical one. That
 # comes and goes for minutes, so a short measurement may miss it, and the kernel does not count it as stolen time.
