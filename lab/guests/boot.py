@@ -19,6 +19,8 @@ DEFAULT_NAME_SERVERS = (str(NAME_SERVER),)  # for guests that declare none
 # A timer may expire so much later. Go programs sleep for 20 microseconds again and again, and here all machines wake
 # the same processors. Every process of a guest inherits it.
 TIMER_SLACK_NS = 4_000_000
+# For kubelet, containerd and cloudflared. Each uses a fraction of a core, and more threads mostly wake each other.
+SERVICE_VARIABLE = "GOMAXPROCS=1"
 # Not stat: each data node of NDB reads it 20 times a second, and would wait for lxcfs each time.
 LXCFS_FILES = ("meminfo", "uptime")
 
@@ -127,7 +129,7 @@ def render_lxc_config(
         "lxc.autodev = 1",
         "lxc.tty.max = 0",
         "lxc.pty.max = 64",
-        "lxc.init.cmd = /sbin/init",
+        f"lxc.init.cmd = /sbin/init systemd.setenv={SERVICE_VARIABLE}",
         f"lxc.proc.timerslack_ns = {TIMER_SLACK_NS}",
         f"lxc.signal.halt = {int(POWEROFF_SIGNAL)}",
         f"lxc.console.logfile = {folder.console_log}",
