@@ -34,6 +34,7 @@ from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
 from common.cdn import explain_stored
 from common.cpu_priority import prioritize_thread
+from common.ndb_status import read_node_states
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS, REPLICA_HEADER, CacheResult, read_cache_label
 
@@ -437,7 +438,7 @@ class ApiProbe(KeepAliveProbe):
 
 
 class DataNodeProbe(NetworkProbe):
-    """Ask a management server whether the data node `node_id` has started (MGM API's protocol, `get status`).
+    """Ask a management server whether the data node `node_id` has started.
 
     The servers at `other_hosts` are asked if the first is down, or has just started and has no contact yet.
     """
@@ -458,17 +459,7 @@ class DataNodeProbe(NetworkProbe):
         raise OSError(state) if state else errors[0]
 
     def _read_state(self, host: str, timeout_s: float) -> str:
-        with socket.create_connection((host, self.port), timeout_s) as connection:
-            connection.sendall(b"get status\ntypes: NDB\n\n")
-            reply = b""
-            while not reply.endswith(b"\n\n"):
-                part = connection.recv(CHUNK)
-                if not part:
-                    raise OSError("the management server closed the connection")
-                reply += part
-        prefix = f"node.{self.node_id}.status: "
-        states = [line.removeprefix(prefix) for line in reply.decode().splitlines() if line.startswith(prefix)]
-        return states[0] if states else "unknown to the management server"
+        return read_node_states(host, self.port, timeout_s, "NDB").get(self.node_id, "unknown to the management server")
 
 
 class SshProbe(ServiceProbe):

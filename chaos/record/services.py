@@ -29,6 +29,7 @@ from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWrit
 from chaos.services import ORIGIN, PUBLIC_LONG_TIMEOUT, READER_OF
 from chaos.state import TargetState
 from chaos.timers import EDITOR_TIMEOUT_S
+from common.ndb_status import MANAGEMENT_PORT
 from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page, find_passages
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -43,7 +44,7 @@ from provisioning.clients.ssh import Shell
 # A small PHP file: a complete page takes 60 ms of processor time, too much for 20 probes a second. But the small file
 # needs no database, so whole pages are requested as well, once a second.
 PATH, FRONT_PAGE = "/wp-includes/version.php", "/"
-API_PORT, NFS_PORT, MANAGEMENT_PORT = 6443, 2049, 1186
+API_PORT, NFS_PORT = 6443, 2049
 PAGE_INTERVAL_S, PAGE_TIMEOUT_S = 1.0, PAGE_RESPONSE_MAX_S
 LONG_TIMEOUT_INTERVAL_S, LONG_TIMEOUT_S = 0.5, 20.0
 INTERVAL_S, SLOW_INTERVAL_S = 0.05, 0.2  # the second for probes that start programs or write
