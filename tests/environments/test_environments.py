@@ -44,6 +44,7 @@ MAY_DIFFER = (
     "ndb.data_memory_mib",
     "ndb.parameters.MaxNoOfConcurrentOperations",
     "ndb.parameters.SharedGlobalMemory",
+    "ndb.parameters.ThreadConfig",
     "*password",
     "mail.*",
     "backup.repository",

@@ -25,9 +25,11 @@ def tls(tmp_path_factory):
     ("api", "etcd", "passes"),
     [
         (200, 200, True),
+        (401, 200, True),
         (429, 200, True),
         ("slow", 200, True),
         (200, 503, False),
+        ("slow", 503, False),
         (500, 200, False),
         (403, 200, False),
         ("frozen", 200, False),
@@ -42,7 +44,9 @@ def test_node_needs_an_api_server_that_is_ready_or_only_slow(tls, api, etcd, pas
         with subprocess.Popen(["bash", "-c", script]) as check:
             if api != "frozen":
                 with tls.wrap_socket(listener.accept()[0], server_side=True) as connection:
-                    assert connection.recv(4096).startswith(b"GET /readyz?")
+                    request = connection.recv(4096)
+                    assert request.startswith(b"GET /readyz?")
+                    assert request.endswith(b"\r\n\r\n")
                     if api == "slow":
                         with suppress(OSError):
                             connection.recv(1)  # until the check gives up
