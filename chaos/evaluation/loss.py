@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from certificate.tolerances import ADDRESS_CLAIM_MAX_S, PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
+from chaos.record.history import ProbeResult
 
 
 @dataclass(frozen=True)
@@ -43,6 +44,24 @@ def start_at_fault(outage: Outage, fault_s: float, until_s: float) -> Outage:
     if outage.began_s < fault_s < outage.end_s(until_s):
         return replace(outage, began_s=fault_s)
     return outage
+
+
+def start_with_round(outage: Outage, starts_s: Sequence[float], probes: Sequence[ProbeResult]) -> Outage:
+    """Let an outage start with the round whose fault has hit its first requests in flight.
+
+    On a slow computer, these were sent several intervals earlier. If one had failed or was late by then, the outage
+    stays with the round before.
+    """
+    fault_s = next((at_s for at_s in starts_s if outage.error_s < at_s - outage.began_s < RESPONSE_MAX_S), None)
+    if fault_s is None:
+        return outage
+    since_s, ended_s = outage.began_s - outage.error_s, outage.end_s(math.inf)
+    failed_s = (one.ended_s for one in probes if not one.ok and since_s <= one.ended_s and one.intended_s <= ended_s)
+    if min(failed_s, default=ended_s) <= fault_s:
+        return outage
+    if ended_s < fault_s + outage.error_s:  # no later request has failed
+        return replace(outage, began_s=fault_s, ended_s=fault_s + outage.length_s(math.inf))
+    return replace(outage, began_s=fault_s)
 
 
 def get_response_max_s(service: str) -> float:

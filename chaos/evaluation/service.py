@@ -9,7 +9,14 @@ from certificate.tolerances import RESPONSE_MAX_S
 from chaos.evaluation.causes import find_causes
 from chaos.evaluation.doubt import Doubt
 from chaos.evaluation.injected import WITHOUT_OUTAGE, InjectedFault, group_rounds
-from chaos.evaluation.loss import RoundLoss, find_forgiven, is_delay_only, measure_round, start_at_fault
+from chaos.evaluation.loss import (
+    RoundLoss,
+    find_forgiven,
+    is_delay_only,
+    measure_round,
+    start_at_fault,
+    start_with_round,
+)
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.rules import ServiceRound, list_broken_rules
 from chaos.record.history import History, ProbeResult, TimeLimit
@@ -94,7 +101,8 @@ class Measurements:
 def evaluate_service(service: str, measured: Measurements, limits: Sequence[TimeLimit]) -> ServiceResult:
     """The result of a service; it has several `limits` if each is for the loss of another machine."""
     faults, until_s = measured.faults, measured.history.ended_s
-    own = tuple(measured.outages.get(service, ()))
+    probes, starts_s = measured.probes.get(service, ()), [next_s for _, next_s in group_rounds(faults)]
+    own = tuple(start_with_round(outage, starts_s, probes) for outage in measured.outages.get(service, ()))
     since_s = faults[0].inject_began_s if faults else until_s
     forgiven = None if service in READERS else find_forgiven(own, faults, until_s)
     waits = _select_waits_for_takeover(own, faults, limits, until_s) if service in READERS else []

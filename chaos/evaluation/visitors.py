@@ -32,13 +32,16 @@ def measure_impact(history: History, result: DrillResult, *, until_s: float = ma
     ]
     largest = max(groups, key=len, default=())
     component = name_component(largest, history.header.roles)
-    if len(largest) == 1 and _announcer(history, result.faults[0].inject_began_s) in largest:
+    machines = tuple(dict.fromkeys(name for group in groups for name in group))
+    if len(largest) == 1 and len({history.header.roles.get(name) for name in machines}) > 1:
+        component = f"{len(machines)} machines in turn"
+    elif len(largest) == 1 and _announcer(history, result.faults[0].inject_began_s) in largest:
         component += " with MetalLB's IP" if readers else " with the site's IP"
     if hosts := tuple(dict.fromkeys(fault.host for fault in result.faults if fault.host)):
         component = f"host {hosts[0]}" if len(hosts) == 1 else f"{len(hosts)} hosts in turn"
     return Impact(
         component=component,
-        machines=tuple(dict.fromkeys(name for group in groups for name in group)),
+        machines=machines,
         together=len(largest) > 1,
         hosts=hosts,
         faults=tuple(dict.fromkeys(fault.name for fault in result.faults)),
@@ -56,7 +59,7 @@ def _find_longest_waits(history: History, faults: Sequence[InjectedFault], until
     began_s = min((fault.inject_began_s for fault in faults), default=math.inf)
     waits_s: dict[str, float] = {}
     for probe in history.select(ProbeResult):
-        if probe.ok and began_s <= probe.started_s < until_s:
+        if probe.ok and began_s <= probe.ended_s < until_s:
             waits_s[probe.service] = max(waits_s.get(probe.service, 0.0), probe.ended_s - probe.started_s)
     return waits_s
 
@@ -84,7 +87,7 @@ def measure_rounds(history: History, result: DrillResult) -> tuple[Impact, ...]:
         services = []
         for service in result.services:
             loss, limit = service.rounds[number]
-            outages = tuple(outage for outage in service.outages if faults[0].inject_began_s <= outage.began_s < next_s)
+            outages = tuple(o for o in service.outages if faults[0].inject_began_s <= o.began_s + o.error_s < next_s)
             services.append(
                 replace(
                     service,
@@ -149,7 +152,7 @@ def _select_deciding_service(address: ServiceResult, pages: ServiceResult) -> Se
     If an address serves some requests, several pages in a row may fail by chance.
     """
     if not (address.down_s or address.partial_s):
-        return pages if pages.down_s or pages.partial_s else address
+        return pages if pages.down_s or pages.partial_s or not address.allowed else address
     longest_s = max((outage.length_s(math.inf) for outage in pages.outages if outage.total), default=0.0)
     by_chance = address.partial_s and longest_s < CONSECUTIVE_FAILURES * PAGE_INTERVAL_S
     return pages if pages.down_s > address.down_s + 2 * PAGE_INTERVAL_S and not by_chance else address
