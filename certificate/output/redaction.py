@@ -129,7 +129,7 @@ def _pattern(secret: str) -> bytes:
         if quoting and 0 < number < len(runs) - 1:
             # A shell ends its quotes before a quote and starts them again after it.
             marks = b"|".join([BACKSLASH, _character("'"), _character('"')])
-            parts.append(rb"(?:%b){%d,}+" % (marks, len(run)))
+            parts.append(_repeat(marks, len(run)))
         else:
             parts += [_same(character, len([*same])) for character, same in groupby(run)]
     if secret.endswith("\\"):  # an exact number, because one more backslash may escape the quote that follows
@@ -138,9 +138,14 @@ def _pattern(secret: str) -> bytes:
     return b"".join(parts)
 
 
+def _repeat(pattern: bytes, at_least: int) -> bytes:
+    """Without backtracking. Not with `*+`: in Debian 12's Python, that also consumes a part of a failed repetition."""
+    return rb"(?>(?:%b){%d,})" % (pattern, at_least)
+
+
 def _same(character: str, count: int) -> bytes:
     """One character several times; each enclosing string doubles backslashes."""
-    return rb"%b{%d,}+" % (BACKSLASH, count) if character == "\\" else _character(character) * count
+    return _repeat(BACKSLASH, count) if character == "\\" else _character(character) * count
 
 
 def _character(character: str) -> bytes:
@@ -161,4 +166,4 @@ def _character(character: str) -> bytes:
         forms.append(ESCAPED + repr(character)[-2:-1].encode())
     if character == " ":
         forms.append(rb"\+")
-    return rb"%b*+(?:%b)" % (BACKSLASH, b"|".join(forms))
+    return rb"%b(?:%b)" % (_repeat(BACKSLASH, 0), b"|".join(forms))
