@@ -7,6 +7,7 @@ from html import escape
 from certificate.names import get_service_order, name_service
 from certificate.output.page import TICKS_S
 from chaos.evaluation.drill import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, DrillResult, ServiceResult, is_delay_only
+from chaos.evaluation.injected import group_rounds
 from chaos.evaluation.outages import Outage
 from chaos.record.history import History, ProbeResult, WriteResult
 
@@ -14,6 +15,7 @@ from chaos.record.history import History, ProbeResult, WriteResult
 WIDTH, LEFT, RIGHT, ROW = 900, 196, 14, 19
 TOP_MARGIN, LINE, LATENCY_HEIGHT, LEGEND_HEIGHT = 8, 17, 92, 58
 LATENCY_MIN_S, LATENCY_MAX_S = 1e-3, 10.0  # the scale of response times
+CHARACTER = 8  # the mean width in the widest of the fonts, rounded up
 TICKS_MAX = 10
 MACHINES_MAX = 5  # so many machines are not named one by one
 # Services whose response times are shown, with their CSS classes.
@@ -57,7 +59,7 @@ def render_svg(history: History, result: DrillResult) -> str:
         named = ", ".join(machines) if len(machines) < MACHINES_MAX else f"{len(machines)} machines"
         parts.append(f'<path class="fault" d="M{began:.1f} {top}H{ended:.1f}V{bottom}H{began:.1f}z"/>')
         parts.append(f'<path class="edge" d="M{began:.1f} {line_top + 4}V{bottom}M{ended:.1f} {top}V{bottom}"/>')
-        parts.append(f'<text x="{began + 5:.1f}" y="{line_top + 12}">{escape(f"{fault.name}: {named}")}</text>')
+        parts.append(_label(f"{fault.name}: {named}", began, line_top + 12))
     for row, service in enumerate(services):
         middle = top + ROW * row + ROW / 2
         parts.append(
@@ -80,6 +82,13 @@ def render_svg(history: History, result: DrillResult) -> str:
     )
 
 
+def _label(text: str, edge: float, baseline: int) -> str:
+    """A text to the right of `edge`, or to its left if it may not fit and there is more room."""
+    if edge > WIDTH / 2 and edge + CHARACTER * len(text) > WIDTH - RIGHT:
+        return f'<text x="{edge - 5:.1f}" y="{baseline}" text-anchor="end">{escape(text)}</text>'
+    return f'<text x="{edge + 5:.1f}" y="{baseline}">{escape(text)}</text>'
+
+
 def _bar(kind: str, began: float, ended: float, middle: float, height: int) -> str:
     """A horizontal bar around `middle`; even the shortest is wide enough to be visible."""
     width = max(ended - began, 1.5)
@@ -93,11 +102,11 @@ def _css_class(outage: Outage, until_s: float) -> str:
 
 
 def _list_limits_s(service: ServiceResult, result: DrillResult, until_s: float) -> Iterator[float]:
-    """The time limit of a service after each fault."""
-    if service.allowed and service.allowed.seconds:
-        yield from (
-            at_s for fault in result.faults if (at_s := fault.inject_began_s + service.allowed.seconds) < until_s
-        )
+    """The time limit of a service after each fault, unless the fault's round has ended before it."""
+    for (faults, next_s), (_, limit) in zip(group_rounds(result.faults), service.rounds, strict=False):
+        if limit and limit.seconds:
+            limits_s = (fault.inject_began_s + limit.seconds for fault in faults)
+            yield from (at_s for at_s in limits_s if at_s < min(next_s, until_s))
 
 
 def _ticks(length_s: float) -> range:

@@ -1,8 +1,11 @@
 """Each round of a drill gets the losses of its own fault, also those of requests that were in flight."""
 
+import re
+
 import pytest
 
 from chaos.evaluation.drill import evaluate_record
+from chaos.evaluation.timeline import render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds
 from common.verdict import Verdict
 from tests.chaos.test_chaos_judgement import budget, history, power_cut, probes
@@ -58,3 +61,18 @@ def test_drill_of_several_roles_is_not_named_after_its_first_machine():
     result = evaluate_record(record)
     assert measure_impact(record, result).component == "2 machines in turn"
     assert [impact.component for impact in measure_rounds(record, result)] == ["NDB management node", "NDB data node"]
+
+
+def test_timeline_marks_a_limit_only_in_its_own_round():
+    record = record_rounds("vip", (22, 25), ended_s=25.0)
+    picture = render_svg(record, evaluate_record(record))
+    first, second = map(float, re.findall(r'class="edge" d="M([\d.]+)', picture))
+    mark, _legend = map(float, re.findall(r'class="due" d="M([\d.]+)', picture))
+    assert (mark - second) / (second - first) == pytest.approx(4.5 / (SECOND_AT_S - 11), abs=0.01)
+
+
+@pytest.mark.parametrize(("at_s", "is_left"), [(11.0, False), (37.0, True)])
+def test_timeline_names_a_late_fault_on_its_left(at_s, is_left):
+    record = history(power_cut(at_s, at_s + 1), probes("vip", None))
+    (label,) = re.findall(rf"<text[^>]*>power cut: {SECOND}", render_svg(record, evaluate_record(record)))
+    assert ('text-anchor="end"' in label) is is_left
