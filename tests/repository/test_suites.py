@@ -19,7 +19,7 @@ from tests.sabotage.test_unfinished_run import commit
 from tests.suites import __main__ as command
 from tests.suites.pages import GENERATED, PAGE, README, render_pages
 from tests.suites.process import run_process
-from tests.suites.results import FILE, NoResult, add_result, read_certification, read_results
+from tests.suites.results import FILE, NoResult, Outage, add_result, read_certification, read_results
 from tests.suites.runner import Run
 from tests.suites.table import ALIASES, DELETE, PARTS, SUITES, Part, Step
 from tests.support.certified import write_run
@@ -182,6 +182,16 @@ def test_certification_writes_its_outages_and_the_latest_is_shown(checkout):
         assert "| `file-server-power`, 30 s | site down 43 s |\n" in text
         assert "| `other-master-power`, 30 s | nothing |\n" in text
         assert "| `ha` | no whole run |" in text
+
+
+def test_cached_pages_have_a_table_with_only_the_designs_that_cache(checkout):
+    lab = read_certification(write_certificate(checkout))
+    add_result(checkout, lab)
+    assert "page cache" not in render_pages(checkout)[checkout / PAGE]
+    outages = {"sql-power": Outage(visitors="site down 18 s", readers="nothing")}
+    add_result(checkout, lab.model_copy(update={"name": "cached", "outages": outages}))
+    table = "page cache:\n\n| drill | `cached` |\n| --- | --- |\n| `sql-power`, 15 s | nothing |\n\n"
+    assert table in render_pages(checkout)[checkout / PAGE]
 
 
 def test_partial_foreign_or_changed_certificate_is_no_result(checkout):

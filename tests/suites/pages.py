@@ -1,11 +1,11 @@
 """The page of results and the README's table, from the latest result of each long test."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from chaos.drills import DRILLS
-from tests.suites.results import Kind, Result, read_results
+from tests.suites.results import Kind, Outage, Result, read_results
 from tests.suites.table import DESIGNS, PARTS, SUITES
 
 PAGE, README = "docs/reference/results.md", "README.md"
@@ -22,7 +22,11 @@ The latest run of each long test on the lab. In a clone, `make long SUITE=NAME` 
 def render_pages(root: Path) -> dict[Path, str]:
     """Return the text that each page must have."""
     results = read_results(root)
-    certifications = _render_certifications(results)
+    certifications = (
+        _render_runs(results, "certification", DESIGNS)
+        + _render_outages(results, "What visitors noticed, for uncached requests:", lambda outage: outage.visitors)
+        + _render_outages(results, "For pages in the page cache:", lambda outage: outage.readers)
+    )
     sections = (
         INTRODUCTION,
         f"## Certifications\n{certifications}",
@@ -61,13 +65,14 @@ def _describe_run(result: Result | None) -> tuple[str, ...]:
     return verdict, f"{result.ended:%Y-%m-%d}", commit, result.computer, str(result.minutes)
 
 
-def _render_certifications(results: Sequence[Result]) -> str:
-    latest, columns = _select_latest(results, "certification"), {}
-    for design in filter(latest.get, DESIGNS):
-        outages = latest[design].outages
-        columns[f"`{design}`"] = {name: outage.visitors for name, outage in outages.items()}
-        if readers := {name: outage.readers for name, outage in outages.items() if outage.readers}:
-            columns[f"`{design}`: readers of stored pages"] = readers
+def _render_outages(results: Sequence[Result], title: str, select: Callable[[Outage], str]) -> str:
+    """A row for each drill, and a column for each design in which `select` finds something; empty without any."""
+    latest = _select_latest(results, "certification")
+    columns = {
+        f"`{design}`": column
+        for design in filter(latest.get, DESIGNS)
+        if (column := {name: select(outage) for name, outage in latest[design].outages.items() if select(outage)})
+    }
     rows = [
         (
             f"`{name}`" + (f", {drill.hold_s:g} s" if drill.rounds else ""),
@@ -76,5 +81,4 @@ def _render_certifications(results: Sequence[Result]) -> str:
         for name, drill in DRILLS.items()
         if any(name in column for column in columns.values())
     ]
-    runs = _render_runs(results, "certification", DESIGNS)
-    return f"{runs}\nWhat visitors noticed:\n\n{_render_table(('drill', *columns), rows)}" if rows else runs
+    return f"\n{title}\n\n{_render_table(('drill', *columns), rows)}" if rows else ""
