@@ -85,7 +85,7 @@ def render_svg(history: History, result: DrillResult) -> str:
 def _label(text: str, edge: float, baseline: int) -> str:
     """A text to the right of `edge`, or to its left if it may not fit and there is more room."""
     if edge > WIDTH / 2 and edge + CHARACTER * len(text) > WIDTH - RIGHT:
-        return f'<text x="{edge - 5:.1f}" y="{baseline}" text-anchor="end">{escape(text)}</text>'
+        return f'<text x="{edge - 5:.1f}" y="{baseline}" text-anchor="end">{escape(text)} →</text>'
     return f'<text x="{edge + 5:.1f}" y="{baseline}">{escape(text)}</text>'
 
 
