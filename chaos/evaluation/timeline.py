@@ -15,7 +15,7 @@ from chaos.record.history import History, ProbeResult, WriteResult
 WIDTH, LEFT, RIGHT, ROW = 900, 196, 14, 19
 TOP_MARGIN, LINE, LATENCY_HEIGHT, LEGEND_HEIGHT = 8, 17, 92, 58
 LATENCY_MIN_S, LATENCY_MAX_S = 1e-3, 10.0  # the scale of response times
-CHARACTER = 8  # the mean width in the widest of the fonts, rounded up
+CHARACTER = 8  # a generous estimate of its mean width, in pixels
 TICKS_MAX = 10
 MACHINES_MAX = 5  # so many machines are not named one by one
 # Services whose response times are shown, with their CSS classes.
