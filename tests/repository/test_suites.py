@@ -45,7 +45,7 @@ def checkout(tmp_path, monkeypatch):
     return root
 
 
-def run(root, name="suite", parts=(FIRST, SECOND), *, seed="7", restart=False, **endings):
+def run(root, name="suite", parts=(FIRST, SECOND), *, seed="7", restart=False, keep=False, **endings):
     """Return the commands that ran. `endings` has an exit code or KeyboardInterrupt for those that do not pass."""
     commands = []
 
@@ -55,7 +55,7 @@ def run(root, name="suite", parts=(FIRST, SECOND), *, seed="7", restart=False, *
             raise KeyboardInterrupt
         return endings.get(step.command, 0)
 
-    assert Run(root, name, parts, {"SEED": seed}, execute).run(restart=restart) == sum(endings.values())
+    assert Run(root, name, parts, {"SEED": seed}, execute).run(restart=restart, keep=keep) == sum(endings.values())
     return commands
 
 
@@ -133,6 +133,12 @@ def test_every_attempt_prepares_and_cleans_up(checkout):
     assert run(checkout, "home", parts, drill=1) == run(checkout, "home", parts) == ["empty", "drill", "stop"]
     assert "| `home` | passed; failed attempts before: 1 |" in (checkout / PAGE).read_text()
     assert "| `shop` | no whole run |" in (checkout / PAGE).read_text()
+
+
+def test_keep_leaves_the_lab_of_the_part_that_fails_or_is_last(checkout):
+    parts = [Part(name, 1, "", (Step(name),), after=(Step("stop"),)) for name in ("first", "second")]
+    assert run(checkout, parts=parts, keep=True, first=1) == [DELETE.command, "first"]
+    assert run(checkout, parts=parts, keep=True) == ["first", "stop", "second"]
 
 
 def test_selection_of_tests_is_no_result(checkout, monkeypatch):

@@ -1,6 +1,5 @@
 """Run the long tests, and keep their results."""
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, NoReturn
 
@@ -35,15 +34,13 @@ def run(
     if name not in SUITES | PARTS:
         _refuse(f"no suite or part is called “{name}”; `make long` lists them")
     parts = [PARTS[part] for part in SUITES.get(name, (name,))]
-    if keep:  # the lab stays as the last test has left it
-        parts[-1] = replace(parts[-1], after=())
     for part in parts:
         if part.needs and not variables[part.needs]:
             _refuse(f"{part.name} needs {part.needs}=FOLDER, as {FOLDERS[part.needs]} describes it")
     if not (is_committed := bool(identify_code(ROOT))):
         typer.echo("The code is not committed, so this run cannot be continued if it stops.")
     try:
-        code = Run(ROOT, name, parts, variables).run(restart=restart)
+        code = Run(ROOT, name, parts, variables).run(restart=restart, keep=keep)
     except KeyboardInterrupt:
         code = INTERRUPTED
     if code and is_committed:

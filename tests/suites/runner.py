@@ -50,8 +50,11 @@ class Run:
         stored = self._store.results.get(self._key, {})
         self._progress = {part.name: Progress(**stored.get(part.name, {})) for part in parts}
 
-    def run(self, *, restart: bool = False) -> int:
-        """Return the exit code of the step that failed, or 0. With `restart`, the unfinished part begins again."""
+    def run(self, *, restart: bool = False, keep: bool = False) -> int:
+        """Return the exit code of the step that failed, or 0.
+
+        With `restart`, the unfinished part begins again. With `keep`, the part that ends the run does not clean up.
+        """
         is_suite, code = self._name not in self._progress, 0
         if restart or self._store.results.get(LAB_USER) != self._key:
             for progress in self._progress.values():
@@ -63,7 +66,7 @@ class Run:
         for part in self._parts:
             if self._progress[part.name].passed:
                 typer.echo(f"{part.name}: passed earlier in this run")
-            elif code := self._run_part(part):
+            elif code := self._run_part(part, keep=keep):
                 break
         if is_suite:
             self._report("suite", self._name, list(self._progress.values()))
@@ -71,12 +74,13 @@ class Run:
             self._store.forget([self._key, LAB_USER])
         return code
 
-    def _run_part(self, part: Part) -> int:
-        progress = self._progress[part.name]
+    def _run_part(self, part: Part, *, keep: bool) -> int:
+        progress, is_last = self._progress[part.name], True
         try:
             code = self._run_all(part, part.before) or self._run_remaining(part)
+            is_last = bool(code) or part is self._parts[-1]
         finally:
-            cleanup_code = self._run_all(part, part.after)
+            cleanup_code = 0 if keep and is_last else self._run_all(part, part.after)
         code = code or cleanup_code
         progress.passed = not code
         progress.failures += bool(code)

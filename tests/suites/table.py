@@ -266,7 +266,7 @@ SUITES = {
     "mutations": ("sabotage",),
     "false-alarms": ("quiet",),
     "builds": ("faults",),
-    "releases": ("takeover", "upgrades"),
+    "releases": ("upgrades", "takeover"),
     "existing": ("predictions", "own-files", "home", "remedies"),
     "wordpress": ("plugins", "owner", "shop"),
     "emulator": ("vm", "emulation"),
