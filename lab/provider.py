@@ -52,6 +52,7 @@ def up(paths: Paths, *, share: bool = False, source: str = "build", kubernetes: 
     share = share or os.environ.get(SHARE) == "1"
     daemon = find_running_daemon(paths)
     if daemon is None:
+        namespace.leave_joined_network()  # in that of a stopped lab, downloads and the host's kernel settings fail
         kubernetes = kubernetes or choice.read_served(paths)
         source = choice.choose_source(paths, source)
         if problems := find_problems(paths, source, kubernetes):

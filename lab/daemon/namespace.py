@@ -10,8 +10,10 @@ MS_BIND = 0x1000  # linux/mount.h
 MS_REC = 0x4000
 MS_PRIVATE = 0x40000
 MNT_DETACH = 2
+OWN_NETWORK = Path("/proc/thread-self/ns/net")
 
 _libc = ctypes.CDLL(None, use_errno=True)
+_origins: dict[Path, int] = {}  # for each joined network namespace, a descriptor of the one that this process left
 
 
 def _check(result: int, call: str) -> None:
@@ -44,9 +46,18 @@ def join_network_of(pid: int) -> None:
     Raises OSError: EPERM when not root, ENOENT when the process is gone.
     """
     network = Path(f"/proc/{pid}/ns/net")
-    if network.readlink() != Path("/proc/thread-self/ns/net").readlink():
+    if (name := network.readlink()) != OWN_NETWORK.readlink():
         with network.open() as handle:
+            leave_joined_network()
+            if name not in _origins:
+                _origins[name] = os.open(OWN_NETWORK, os.O_RDONLY)
             join_network(handle.fileno())
+
+
+def leave_joined_network() -> None:
+    """Undo `join_network_of` for the calling thread; does nothing in any other network. Raises OSError."""
+    if (origin := _origins.get(OWN_NETWORK.readlink())) is not None:
+        join_network(origin)
 
 
 def join_network(descriptor: int) -> None:

@@ -160,7 +160,7 @@ _PARTS = (
         "upgrades",
         45,
         "the drills upgrade and update on a released site",
-        (Step("pytest tests/target/test_upgrades.py"),),
+        (Step("pytest -s -x tests/target/test_upgrades.py"),),
         before=(DELETE,),
         after=(DELETE,),
     ),

@@ -44,6 +44,12 @@ def run_module(*words, cwd=ROOT):
     return subprocess.run([sys.executable, "-m", *words], cwd=cwd, check=False).returncode
 
 
+def stop_lab(*options):
+    """Stop the lab, and leave its network: commands that a test starts in there could not start the lab again."""
+    assert run_module("lab", "down", *options) == 0
+    namespace.leave_joined_network()
+
+
 def export_commit(commit, folder):
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)

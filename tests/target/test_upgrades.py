@@ -16,7 +16,7 @@ from environments.roles import Role
 from provisioning.clients.wordpress import WordPressError
 from provisioning.session import open_session
 from provisioning.target.survey import UPGRADING
-from tests.support.live_lab import ROOT, build, export_commit, run_module
+from tests.support.live_lab import ROOT, build, export_commit, run_module, stop_lab
 from tests.target.test_rebuild import back_up
 from tests.target.test_site_edits import Content, log_in_as_editor, publish_content
 
@@ -88,13 +88,13 @@ def test_site_of_the_released_commit_runs_on_supported_versions(tmp_path, monkey
     assert run_module("provisioning", cwd=tmp_path) == 0
     session = open_session("lab")  # the target has its id now
     content, backup = publish_content(session.environment), back_up(session)
-    assert run_module("lab", "down", "--delete") == 0
+    stop_lab("--delete")
     assert run_module("provisioning", "--env", "supported", "--restore", backup) == 0
     assert content.list_missing(str(open_session("supported").environment.wordpress.vip)) == []
 
 
 def test_upgrade_loses_no_write_although_it_is_killed(upgraded_file, tmp_path):
-    assert run_module("lab", "down") == 0
+    stop_lab()
     session = open_session(upgraded_file)  # starts the lab again, with both versions
     assert run_module("provisioning", "--env", "supported") == 0
     environment, first = session.environment, session.environment.with_role(Role.CONTROL_PLANE)[0]
