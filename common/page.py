@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from http import HTTPStatus
 
 PASSAGES_MAX, PASSAGE_BYTES_MIN = 20, 8  # of the texts by which a page is recognised
@@ -13,13 +14,38 @@ _END = re.compile(rb"</html\s*>", re.IGNORECASE)
 _HIDDEN = re.compile(rb"<!--.*?-->|<(script|style)\b.*?</\1>", re.IGNORECASE | re.DOTALL)
 _TEXT = re.compile(rb">\s*([^<\s][^<]*)")
 _ERROR_PAGE = re.compile(rb"""<body id=["']error-page["']|<div class=["']wp-die-message["']""")  # see wp_die()
+_TITLE = re.compile(rb"<title\b[^>]*>([^<]*)", re.IGNORECASE)
+_POST = re.compile(rb"""["'\s]post-([1-9]\d{0,19})(?=["'\s])""")  # see post_class()
+_SINGLE_POST = re.compile(rb"<body\b[^>]*\bpostid-\d", re.IGNORECASE)  # see body_class()
 
 
-def explain_incomplete_page(status: int, body: bytes, passages: Sequence[bytes] = ()) -> str:
+@dataclass(frozen=True)
+class Listing:
+    """The title of a page, and the ids of the posts that it lists."""
+
+    title: bytes
+    posts: frozenset[int]
+
+    @classmethod
+    def read(cls, body: bytes) -> "Listing":
+        """The page of one post lists none: its related posts may change while its text is missing."""
+        title, main = _TITLE.search(body), _MAIN.search(body)
+        posts = () if _SINGLE_POST.search(body) else _POST.findall(main[0] if main else body)
+        return cls(title[1] if title else b"", frozenset(map(int, posts)))
+
+    def is_displaced_in(self, body: bytes) -> bool:
+        """Whether `body` is the same page, with other posts in the place of some of these."""
+        now = self.read(body)
+        return now.title == self.title and len(now.posts) >= len(self.posts) and not self.posts <= now.posts
+
+
+def explain_incomplete_page(
+    status: int, body: bytes, passages: Sequence[bytes] = (), listing: Listing | None = None
+) -> str:
     """Why a response is no whole page, in a few words; empty if it is one.
 
     With `passages` from `find_passages`, it must also have the content that it had then. A page whose database query
-    failed is complete, and says that nothing was found.
+    failed is complete, and says that nothing was found. New posts may have displaced those of its `listing`.
     """
     if status != HTTPStatus.OK:
         return f"HTTP {status}"
@@ -31,7 +57,8 @@ def explain_incomplete_page(status: int, body: bytes, passages: Sequence[bytes] 
         return "a page that is cut off"
     if passages:
         share = sum(len(passage) for passage in passages if passage in body) / sum(map(len, passages))
-        return "" if share >= CONTENT_SHARE_MIN else "a page without the site's content"
+        has_content = share >= CONTENT_SHARE_MIN or (listing and listing.is_displaced_in(body))
+        return "" if has_content else "a page without the site's content"
     return "" if _list_texts(body) else "a page without text"
 
 

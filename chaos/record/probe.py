@@ -35,7 +35,7 @@ from chaos.record.sql import SiteDatabase
 from common.cdn import explain_stored
 from common.cpu_priority import prioritize_thread
 from common.ndb_status import read_node_states
-from common.page import explain_incomplete_page
+from common.page import Listing, explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS, REPLICA_HEADER, CacheResult, read_cache_label
 
 CHUNK = 65536  # bytes to read at once
@@ -121,7 +121,7 @@ class VisitorProbe(NetworkProbe):
     """A request of a visitor. Any status but 200 and `other_status` is a failure.
 
     With `whole_page`, so is any response but a complete page with most of `passages` (`common.page`). `other_pages` has
-    the passages of further paths, which take turns with `path`.
+    the passages of further paths, which take turns with `path`. `listings` has the posts on each of these pages.
 
     `past_cache`: the request asks a page cache for WordPress's own response, and a stored one is a failure.
     `only_stored`: any other response than a stored one is a failure.
@@ -134,6 +134,7 @@ class VisitorProbe(NetworkProbe):
     whole_page: bool = False
     passages: tuple[bytes, ...] = ()
     other_pages: Mapping[str, tuple[bytes, ...]] = {}
+    listings: Mapping[str, Listing] = {}
     past_cache: bool = False
     only_stored: bool = False
     as_browser: bool = False
@@ -164,7 +165,8 @@ class VisitorProbe(NetworkProbe):
         visit = plan_visit(turn, path, self.files) if self.as_browser else Visit(path, OWN_HEADERS)
         status, headers, body = self.request(visit.path, visit.headers)
         is_expected = status in (http.client.OK, self.other_status)
-        why = explain_incomplete_page(status, body, passages) if self.whole_page or not is_expected else ""
+        is_read = self.whole_page or not is_expected
+        why = explain_incomplete_page(status, body, passages, self.listings.get(path)) if is_read else ""
         problem = self._explain_wrong_source(headers) or (f"{why} at {path}" if why and path != self.path else why)
         cache, age_s = (label.machine, label.age_s) if (label := read_cache_label(headers)) else ("", 0)
         if self.as_browser and label and label.result is CacheResult.BYPASS:

@@ -31,7 +31,7 @@ from chaos.state import TargetState
 from chaos.timers import EDITOR_TIMEOUT_S
 from common.ndb_status import MANAGEMENT_PORT
 from common.own_pages import find_own_pages
-from common.page import explain_incomplete_page, find_passages
+from common.page import Listing, explain_incomplete_page, find_passages
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine
 from environments.roles import Role
@@ -226,12 +226,17 @@ def learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageP
 
     Raises DeadlineExceeded without a whole page.
     """
-    passages = _read_passages(probe, probe.path)
-    other_pages = {path: _read_passages(probe, path) for path in find_own_pages(probe.fetch, OWN_PAGES)}
-    return probe.model_copy(update={"passages": passages, "other_pages": other_pages})
+    own = _read_copies(probe, probe.path)
+    others = {path: _read_copies(probe, path) for path in find_own_pages(probe.fetch, OWN_PAGES)}
+    content = {
+        "passages": find_passages(own),
+        "other_pages": {path: find_passages(copies) for path, copies in others.items()},
+        "listings": {path: Listing.read(copies[-1]) for path, copies in {**others, probe.path: own}.items()},
+    }
+    return probe.model_copy(update=content)
 
 
-def _read_passages(probe: PageProbe | PublicPageProbe, path: str) -> tuple[bytes, ...]:
+def _read_copies(probe: PageProbe | PublicPageProbe, path: str) -> list[bytes]:
     def fetch_page() -> bytes:
         try:
             status, body = probe.fetch(path)
@@ -242,7 +247,7 @@ def _read_passages(probe: PageProbe | PublicPageProbe, path: str) -> tuple[bytes
         return body
 
     what = f"a whole {'front page' if path == FRONT_PAGE else f'page {path}'} at {probe.host}"
-    return find_passages([poll(what, fetch_page, timeout_s=2 * PAGE_TIMEOUT_S) for _ in range(PAGE_COPIES)])
+    return [poll(what, fetch_page, timeout_s=2 * PAGE_TIMEOUT_S) for _ in range(PAGE_COPIES)]
 
 
 def _long_timeout_probes(environment: Environment) -> list[PageProbe | PublicPageProbe]:

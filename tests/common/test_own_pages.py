@@ -10,6 +10,7 @@ from chaos.record.services import learn_content
 from common.own_pages import SEARCH, find_own_pages
 from environments.model import Visit
 from load.run import list_pages
+from tests.common.test_page import render_posts
 from tests.load.test_load import create_plan
 from tests.support.served import run_server
 
@@ -104,6 +105,19 @@ def test_drill_notices_a_broken_page_behind_a_working_front_page(server):
     server.texts["/shop/"] = write_page("/")
     errors = [run_probe(probe, 0.0).error for _ in range(6)]
     assert errors == 2 * ["", "OSError: a page without the site's content at /shop/", ""]
+
+
+def test_drill_accepts_pages_on_which_editors_have_published(server):
+    def publish(ids):
+        server.texts |= {path: render_posts(ids, title=path).decode() for path in ("/", "/shop/")}
+
+    publish(range(1, 11))
+    probe = learn_content(PageProbe(service="page/vip", host="127.0.0.1", port=server.server_port, whole_page=True))
+    (probe,) = ProbePlan.model_validate_json(ProbePlan(probes=(probe,)).model_dump_json()).probes
+    publish(range(11, 21))
+    assert [run_probe(probe, 0.0).error for _ in range(3)] == ["", "", ""]
+    publish([])
+    assert [bool(run_probe(probe, 0.0).error) for _ in range(3)] == [True, True, False]
 
 
 def test_load_test_lists_the_pages_for_readers(server, environment):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from common.page import explain_incomplete_page, find_passages
+from common.page import Listing, explain_incomplete_page, find_passages
 
 POSTS = [f"The text of post number {number}, which visitors came to read." for number in range(10)]
 
@@ -50,3 +50,35 @@ def test_passages_are_the_stable_texts_of_the_main_part():
 )
 def test_page_must_keep_most_of_its_content(body, reason):
     assert explain_incomplete_page(200, body, find_passages([render(*POSTS)])) == reason
+
+
+def render_posts(ids, *, title="Site", body_class="blog", text="The text of post {}"):
+    """With the classes of WordPress's `body_class` and `post_class`."""
+    posts = "".join(f'<article class="post-{one} post type-post"><p>{text.format(one)}</p></article>' for one in ids)
+    main = posts or '<section class="post-0 no-results">Nothing here</section>'
+    aside = '<aside><li class="wp-block-post post-900">Popular</li></aside>'
+    return f'<html><title>{title}</title><body class="{body_class}"><main>{main}</main>{aside}</body></html>'.encode()
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "is_served"),
+    [
+        (render_posts(range(1, 11)), render_posts(range(9, 19)), True),
+        (render_posts(range(1, 11)), render_posts(range(50, 60)), True),
+        (render_posts([1]), render_posts(range(2, 12)), True),
+        (render_posts([1]), render_posts([]), False),
+        (render_posts(range(1, 11)), render_posts(range(50, 53)), False),
+        (render_posts(range(1, 11)), render_posts(range(1, 11), text="Untitled"), False),
+        (render_posts(range(1, 6)), render_posts(range(1, 7), text="Untitled"), False),
+        (render_posts(range(1, 11), title="Shop"), render_posts(range(50, 60)), False),
+        (render_posts([1, 2], body_class="postid-1"), render_posts([1, 3], body_class="postid-1", text="Gone"), False),
+        (render(*POSTS), render_posts(range(50, 60)), False),
+    ],
+    ids=[
+        *("most are new", "all are new", "the only one is displaced"),
+        *("nothing found", "fewer", "no texts", "no texts, one more", "another page", "related posts", "no list"),
+    ],
+)
+def test_only_new_posts_may_displace_the_content(before, now, is_served):
+    reason = explain_incomplete_page(200, now, find_passages([before]), Listing.read(before))
+    assert reason == ("" if is_served else "a page without the site's content")
