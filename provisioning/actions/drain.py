@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime
 
 from kubernetes import client
 from kubernetes.client.exceptions import ApiException
@@ -14,6 +15,7 @@ from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 CORDONED = "haproof/cordoned"  # annotation by which a build finds nodes that an interrupted build left cordoned
 MIRROR = "kubernetes.io/config.mirror"  # annotation of static Pods
 DRAIN_TIMEOUT_S = 300
+MANAGER = "kube-controller-manager"  # the name of its lease
 
 
 def cordon(cluster: Cluster, node: str) -> None:
@@ -48,8 +50,35 @@ def select_evictable(pods: Sequence[client.V1Pod]) -> list[client.V1Pod]:
     ]
 
 
+def await_controllers(cluster: Cluster) -> None:
+    """Wait until a controller manager renews its lease, and has held it for a whole term; raises ActionFailed.
+
+    Without a leader whose controllers have started, Services keep sending requests to evicted Pods. That is so for
+    about 20 s after a control-plane node has restarted, although all nodes and Pods are Ready.
+    """
+    if cluster.environment.kubernetes.controller_manager.get("leader-elect") == "false":
+        return
+    renewals: set[datetime] = set()  # by the leader's clock, which may differ from ours
+
+    def require_leader() -> None:
+        try:
+            read = cluster.coordination.read_namespaced_lease
+            lease = read(MANAGER, "kube-system", _request_timeout=REQUEST_TIMEOUT_S).spec
+        except ApiException as error:
+            raise NotYet(f"the API returned {error.status} {error.reason} for its lease") from error
+        renewals.add(lease.renew_time)
+        if len(renewals) == 1 or not lease.holder_identity:
+            raise NotYet("nobody renews its lease")
+        if (lease.renew_time - lease.acquire_time).total_seconds() < lease.lease_duration_seconds:
+            raise NotYet(f"{lease.holder_identity} has only just become the leader")
+
+    command = f"kubectl --namespace kube-system logs --selector component={MANAGER}"
+    retry_until_done("a controller manager at work", require_leader, DRAIN_TIMEOUT_S, command=command)
+
+
 def drain(cluster: Cluster, node: str) -> None:
     """Cordon a node, evict its Pods and wait until they are gone; raises ActionFailed with those that stay."""
+    await_controllers(cluster)
     cordon(cluster, node)
 
     def evict_remaining() -> None:

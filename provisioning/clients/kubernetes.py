@@ -104,6 +104,11 @@ class Cluster:
         return client.DiscoveryV1Api(self.api)
 
     @property
+    def coordination(self) -> client.CoordinationV1Api:
+        """Leases."""
+        return client.CoordinationV1Api(self.api)
+
+    @property
     def dynamic(self) -> DynamicClient:
         """Any resource by its kind; each access discovers the API's resources again."""
         return DynamicClient(self.api)

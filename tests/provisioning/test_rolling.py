@@ -5,17 +5,20 @@ import signal
 import subprocess
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
+from itertools import chain, count, repeat
 from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 import yaml
+from kubernetes.client.exceptions import ApiException
 
 from common.poll import poll
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
-from provisioning.actions import rolling
+from provisioning.actions import addons, drain, rolling
 from provisioning.actions.kubeadm import select_newer_tags
 from provisioning.actions.rolling import CommandsEnded, Rollout, Watch, outlive_runner
 from provisioning.actions.system_updates import LIST, RESTART_DUE, MachinesUpdated, describe_updates
@@ -46,6 +49,12 @@ def write_rows(kubelet, control_plane="", upgrading=""):
     return "\n".join(f"{key}\t{value}" for key, value in rows.items() if value)
 
 
+def create_lease(acquired_s, renewed_s, holder="master01"):
+    times = {"acquire_time": acquired_s, "renew_time": renewed_s}
+    times = {name: datetime.fromtimestamp(at_s, UTC) for name, at_s in times.items()}
+    return SimpleNamespace(spec=SimpleNamespace(holder_identity=holder, lease_duration_seconds=15, **times))
+
+
 class Target(Watch):
     """Notes what a rollout does. The kubelet of `silent` never reports after its start."""
 
@@ -57,6 +66,8 @@ class Target(Watch):
         self.survey.shell.run.return_value.exit_code = 0
         self.survey.hypervisor.reboot = lambda vmid: self.events.append(f"reboot {vmid}")
         self.cluster = mock.Mock(**{"exists.return_value": False, "core.list_node.return_value.items": []})
+        self.cluster.environment = environment
+        self.cluster.coordination.read_namespaced_lease.side_effect = (create_lease(0, at_s) for at_s in count(60))
         self.cluster.core.read_node = self.read_node
         self.cluster.core.list_pod_for_all_namespaces.return_value.items = []
         self.cluster.core.read_namespaced_config_map.return_value.data = {"ClusterConfiguration": "dns: {}"}
@@ -86,6 +97,7 @@ class Target(Watch):
 @pytest.fixture(autouse=True)
 def _no_wait(monkeypatch):
     monkeypatch.setattr(rolling, "NODE_TIMEOUT_S", 0)
+    monkeypatch.setattr(addons, "poll", partial(poll, interval_s=0))
 
 
 def test_backup_comes_first_then_the_control_plane_then_each_kubelet():
@@ -113,6 +125,37 @@ def test_upgrade_stops_at_a_node_whose_own_api_server_is_not_ready():
     with pytest.raises(ActionFailed, match="its API server is not ready: etcd failed"):
         KubernetesUpgraded(target.rollout).apply()
     assert target.events == ["backup", "control-plane upgrade master01"]
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        [create_lease(0, 60)] * 3,
+        [create_lease(0, 60), create_lease(78, 78), create_lease(78, 92)],
+        [create_lease(0, 60), create_lease(0, 62, holder="")],
+        [ApiException(500), create_lease(0, 60)],
+    ],
+    ids=["dead leader", "new leader", "no leader", "no API"],
+)
+def test_drain_begins_only_when_controllers_would_remove_its_endpoints(before):
+    cluster = Target(SUPPORTED, {}).cluster
+    read = cluster.coordination.read_namespaced_lease
+    read.side_effect = chain(before, repeat(create_lease(78, 94)))
+    reads = []
+    cluster.core.patch_node.side_effect = lambda *_, **__: reads.append(read.call_count)
+    drain.drain(cluster, WORKERS[0].name)
+    assert reads == [len(before) + 1]
+
+
+def test_nothing_is_drained_without_a_leader_unless_none_is_elected(monkeypatch):
+    monkeypatch.setattr(drain, "DRAIN_TIMEOUT_S", 0)
+    cluster = Target(SUPPORTED, {}).cluster
+    with pytest.raises(ActionFailed, match=r"a controller manager at work.*nobody renews its lease"):
+        drain.drain(cluster, WORKERS[0].name)
+    assert not cluster.core.patch_node.called
+    cluster.environment = mock.Mock(**{"kubernetes.controller_manager": {"leader-elect": "false"}})
+    drain.drain(cluster, WORKERS[0].name)
+    assert cluster.core.patch_node.called
 
 
 def test_nothing_is_upgraded_if_the_backup_fails():
