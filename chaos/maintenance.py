@@ -26,7 +26,7 @@ from provisioning.build import run_actions
 from provisioning.consent import PlanCollector
 from provisioning.session import Session
 
-SHUTDOWN_S = 30.0  # a machine whose services stop in order takes no longer
+SHUTDOWN_S = 30.0  # the fault that limits are computed for; a control-plane node can take 90 s to stop
 UPGRADE = Drill(
     "upgrade",
     "Kubernetes is upgraded to the version in the file",

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from chaos.evaluation.outages import Outage
+from chaos.record.history import NOT_MOUNTED
 
 # What each service needs; for those of single machines (`pod/…`), by the part before the slash.
 DEPENDENCIES: Mapping[str, tuple[str, ...]] = {
@@ -33,11 +34,16 @@ def find_causes(
         other
         for other in outages
         if {other, other.partition("/")[0]} & {*needed}
-        and any(_overlap(outage, theirs, until_s) for theirs in outages[other])
+        and any(_overlap(outage, theirs, until_s) and not _is_consequence(theirs) for theirs in outages[other])
     ]
     if not failed:
         return (service,)
     return tuple(sorted({cause for other in failed for cause in find_causes(other, outage, outages, until_s)}))
+
+
+def _is_consequence(outage: Outage) -> bool:
+    """A node unmounts the volume after its last replica has left, as in a drain."""
+    return [error for error, _ in outage.errors] == [NOT_MOUNTED]
 
 
 def _overlap(one: Outage, other: Outage, until_s: float) -> bool:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from certificate.names import name_service
-from chaos.record.history import Aborted, Event, History, ProbeResult, WriteResult
+from chaos.record.history import NOT_MOUNTED, Aborted, Event, History, ProbeResult, WriteResult
 
 # Failures between successes belong to one partial outage if they are closer together than this.
 FAILURE_GAP_S = 2.0
@@ -200,7 +200,7 @@ def name_error(probe: ProbeResult) -> str:
     kind, _, message = probe.error.partition(": ")
     if status := re.search(r"\bHTTP \d{3}\b", message):
         return status[0]
-    return message.partition(" at /")[0] if probe.status else kind
+    return message.partition(" at /")[0] if probe.status or message == NOT_MOUNTED else kind
 
 
 def _count_errors(probes: Iterable[ProbeResult]) -> tuple[tuple[str, int], ...]:

@@ -12,6 +12,7 @@ from chaos.evaluation.injected import WITHOUT_OUTAGE, InjectedFault, group_round
 from chaos.evaluation.loss import (
     RoundLoss,
     find_forgiven,
+    get_heal_s,
     is_delay_only,
     measure_round,
     start_at_fault,
@@ -19,11 +20,12 @@ from chaos.evaluation.loss import (
 )
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.rules import ServiceRound, list_broken_rules
-from chaos.record.history import History, ProbeResult, TimeLimit
+from chaos.record.history import NOT_MOUNTED, History, ProbeResult, TimeLimit
 from chaos.record.scenario import read_scenario
 from chaos.services import READERS
 from chaos.timers import NO_OUTAGE
 from common.verdict import Finding, Verdict
+from provisioning.actions.rolling import DRAIN
 
 
 @dataclass(frozen=True)
@@ -109,7 +111,9 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
     relevant = [
         start_at_fault(outage, since_s, until_s)
         for outage in own
-        if (not is_delay_only(outage, until_s) or outage in waits) and outage is not forgiven
+        if (not is_delay_only(outage, until_s) or outage in waits)
+        and outage is not forgiven
+        and not _is_drained(outage, faults)
     ]
     rounds = tuple(
         (measure_round(relevant, group, next_s, until_s), _find_limit(group, limits))
@@ -129,6 +133,13 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
         rounds=rounds,
         forgiven=forgiven,
         decisive=_find_decisive(service, measured, relevant, limits) if finding.verdict is Verdict.REFUTED else None,
+    )
+
+
+def _is_drained(outage: Outage, faults: Sequence[InjectedFault]) -> bool:
+    """Whether a drain has taken away the replica in whose volume the files are probed."""
+    return NOT_MOUNTED in dict(outage.errors) and any(
+        fault.name == DRAIN and fault.inject_began_s <= outage.began_s <= get_heal_s([fault]) for fault in faults
     )
 
 

@@ -25,6 +25,7 @@ PREDICTION = "prediction"  # subject of a `certificate.prediction.PredictedLoss`
 MACHINES = "machines"  # subject of the list of machines that do not run
 OF_MACHINE, ANSWERS, SILENT = "machine/", "answers", "silent"  # prefix of a subject, and its states during a fault
 FROM_A_CDN = "a cache in front of the site answered"  # part of a probe's error
+NOT_MOUNTED = "the volume is not mounted here"  # error of the file probes on a node without a replica
 FILE = "history.jsonl"  # written by the drill; the recording processes write files next to it
 LOGS = "logs.txt"  # what the target logged while a rule was broken
 Kind = TypeVar("Kind")

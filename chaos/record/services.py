@@ -12,6 +12,7 @@ from pathlib import Path
 from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from chaos.faults.selection import RoleSnapshot
 from chaos.record.browser import list_files
+from chaos.record.history import NOT_MOUNTED
 from chaos.record.ledger import DrillData
 from chaos.record.probe import (
     AnyProbe,
@@ -95,10 +96,10 @@ enter() {{
   set -- {mounts}; cd "$1" 2>/dev/null
 }}
 check() {{
-  enter || {{ echo 'the volume is not mounted here'; return 1; }}
+  enter || {{ echo 'NOT_MOUNTED'; return 1; }}
   {check}
 }}
-"""
+""".replace("NOT_MOUNTED", NOT_MOUNTED)
     + LOOP
 )
 READ = "test ! -e .haproof-no-$RANDOM$RANDOM"  # a new name, so that the server must be asked and no cache responds

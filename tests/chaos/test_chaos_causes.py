@@ -5,7 +5,7 @@ import os
 import subprocess
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -18,7 +18,7 @@ from common.cdn import explain_stored
 from common.poll import poll
 from common.verdict import Verdict
 from provisioning.clients.ssh import Unreachable
-from tests.support.drill_records import PAGES, SITE, Loss, create_record, evaluate, load
+from tests.support.drill_records import PAGES, SITE, WITH_CACHE_S, Loss, create_record, evaluate, load
 from tests.support.planned_records import built, judge
 from tests.support.served import run_server
 
@@ -129,6 +129,17 @@ def test_cause_names_the_dependency_the_pressure_and_who_answered():
     )
     assert "\nCause: database reads" in format_result(history, result)
     assert build_verdict(history, result)["layers"]["page/vip"]["outages"][0]["errors"] == {"HTTP 500": 5}
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"), [("the volume is not mounted here", "replica on srvk8s-worker01"), ("I/O error", "file reads")]
+)
+def test_volume_that_left_with_its_replica_is_no_cause(error, cause):
+    replica = "pod/srvk8s-worker01"
+    losses = (LATE, Loss((replica,), 52, 5), Loss(("nfs/read",), 52, 5, error=f"OSError: {error}"))
+    with patch.dict(WITH_CACHE_S, {replica: 0.4}):
+        history = create_record("worker-power", losses, services=(*SITE, replica, "nfs/read"))
+    assert evaluate(history).cause.startswith(f"{cause} failed too")
 
 
 def test_unknown_cause_is_said_so_and_stays_a_failure():

@@ -443,3 +443,18 @@ def test_good_site_with_noise():
     """Over the internet, one request in 200 fails at any time after the fault."""
     judged = certify_site(Loss(("public",), 0.2, inf, (1, 200)))
     assert judged.word == "certified with limits", judged.text
+
+
+@pytest.mark.parametrize(
+    ("after_s", "error", "word"),
+    [
+        (6, "the volume is not mounted here", "passed"),
+        (6, "Stale file handle", "failed"),
+        (-30, "the volume is not mounted here", "failed"),
+    ],
+)
+def test_drain_may_take_the_volume_in_which_files_are_probed(after_s, error, word):
+    plan = maintenance("supported", "update", Role.WORKER, DRAIN, REBOOT, lead_s=60)
+    lost = Loss(("nfs/read", "nfs/write"), after_s, 3, error=f"OSError: {error}", number=0)
+    judged = judge(plan, lost)
+    assert judged.word == word, judged.text
