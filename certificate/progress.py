@@ -22,6 +22,7 @@ class RunProgress:
         self._config = config
         self._work: WorkEstimate | None = None
         self._took_s: dict[str, float] = {}
+        self._failed: set[str] = set()  # their durations say nothing about the next run
         self._building_s = 0.0
         self._opening_since_s: float | None = None
         # A copy of standard output, because pytest redirects the original while a test runs.
@@ -45,7 +46,8 @@ class RunProgress:
             try:
                 return (yield)
             finally:
-                durations.keep({f"{self._work.kind}{name}": took_s for name, took_s in self._took_s.items()})
+                ended = self._took_s.keys() - self._failed
+                durations.keep({f"{self._work.kind}{name}": self._took_s[name] for name in ended})
 
     def pytest_runtest_logstart(self, nodeid: str) -> None:
         """A test starts."""
@@ -56,6 +58,8 @@ class RunProgress:
         """Add the duration of a test's phase, without the time of the build that it waited for."""
         took_s = self._took_s.get(report.nodeid, 0.0) + report.duration - self._building_s
         self._took_s[report.nodeid], self._building_s = took_s, 0.0
+        if report.failed:
+            self._failed.add(report.nodeid)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[Any]) -> Generator[None, object, object]:

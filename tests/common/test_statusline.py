@@ -175,6 +175,19 @@ def test_status_lines_do_not_damage_the_results_of_pytest(option: str, tmp_path:
     assert "test_it.py::test_slow" in (tmp_path / "haproof/lab/scenarios.json").read_text()
 
 
+def test_failed_test_does_not_change_the_estimate(tmp_path: Path) -> None:
+    config = SimpleNamespace(option=SimpleNamespace(env="lab", chaos="", collectonly=False))
+    with mock.patch("certificate.progress.LINE"), mock.patch.dict(os.environ, XDG_STATE_HOME=str(tmp_path)):
+        for duration_s, failed in ((600, False), (1, True)):
+            progress = RunProgress(config)
+            loop = progress.pytest_runtestloop(SimpleNamespace(items=[SimpleNamespace(nodeid="a")], config=config))
+            next(loop)
+            progress.pytest_runtest_logreport(SimpleNamespace(nodeid="a", duration=duration_s, failed=failed))
+            progress.pytest_runtest_logreport(SimpleNamespace(nodeid="a", duration=0, failed=False))  # its teardown
+            loop.close()
+    assert Durations(tmp_path / "haproof/lab/scenarios.json").last_s == {"a": 600}
+
+
 def test_line_names_no_scenario_while_the_target_is_built(tmp_path: Path) -> None:
     lines = []
     option = SimpleNamespace(env="lab", chaos="", collectonly=False)
