@@ -179,8 +179,8 @@ def _wait_until_ready(paths: Paths, process: "subprocess.Popen[bytes] | None") -
         # Two runs may start the lab at once: the slower run's daemon exits, and that run uses the other's lab.
         if process is not None and process.poll() is not None and find_running_daemon(paths) is None:
             log = paths.state / "lab.log"
-            last = "; ".join(log.read_text(errors="replace").splitlines()[-3:])
-            raise LabError(f"the lab's daemon exited at once with {process.returncode}; end of {log}: {last}")
+            last = log.read_text(errors="replace").strip().rpartition("\n")[2]
+            raise LabError(f"the lab's daemon exited at once with {process.returncode}: {last}; see {log}")
         if find_running_daemon(paths) is None or not (paths.run / "ready").exists():
             raise NotYet("starting")
         return True
