@@ -172,7 +172,7 @@ def create_actions(
         MachineBackupsDeclared(environment, hypervisor),
         FormerAddressRemoved(survey),
         MachinesRestarted(survey, cluster, rollout.recoveries),
-        KubernetesUpgraded(rollout),
+        KubernetesUpgraded(rollout, overwritten=(StrictArp(cluster),)),
         *((MachinesUpdated(rollout),) if update else ()),
         # Only now: Proxmox HA would start a machine that is half made.
         *((MachinesManaged(environment, hypervisor),) if environment.hypervisor.hosts else ()),

@@ -8,7 +8,7 @@ import yaml
 
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Action, ActionFailed, Interruption
 from provisioning.actions.rolling import APT, Rollout
 from provisioning.backup.declared import back_up_now
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
@@ -45,11 +45,13 @@ def remove_image_tags(configuration: str) -> str:
 class KubernetesUpgraded:
     """Upgrades the control plane node by node, and then each kubelet; stops at the first node that is not back.
 
-    `target.edits.check_version` has refused versions that cannot be reached this way.
+    `target.edits.check_version` has refused versions that cannot be reached this way. `overwritten` are earlier
+    actions whose objects kubeadm replaces with its own.
     """
 
     rollout: Rollout
     name: str = "Kubernetes upgraded"
+    overwritten: Sequence[Action] = ()
 
     @property
     def _environment(self) -> Environment:
@@ -84,6 +86,10 @@ class KubernetesUpgraded:
         release = self._choose_release()
         for machine in self._list_behind(CONTROL_PLANE):
             self._upgrade_control_plane(machine, release)
+        for action in self.overwritten:
+            if action.pending():
+                action.apply()
+                rollout.recover()
         for machine in self._list_behind(KUBELET):
             self._upgrade_kubelet(machine, release)
         rollout.survey.refresh(environment.cluster_machines)

@@ -112,6 +112,13 @@ def test_backup_comes_first_then_the_control_plane_then_each_kubelet():
     assert followers == [machine.name for machine in (MASTERS[1], *WORKERS)]
 
 
+def test_settings_that_kubeadm_overwrites_are_back_before_the_first_drain():
+    target = Target(declare("1.37"), create_disks())
+    setting = SimpleNamespace(pending=lambda: ["restart kube-proxy"], apply=lambda: target.events.append("set"))
+    KubernetesUpgraded(target.rollout, overwritten=(setting,)).apply()
+    assert target.events[3:7] == ["control-plane upgrade master02", "whole", "set", "kubelet upgrade master01"]
+
+
 def test_upgrade_stops_at_a_node_that_is_only_still_ready():
     target = Target(declare("1.37"), create_disks(), silent="srvk8s-worker01")
     with pytest.raises(ActionFailed, match=r"srvk8s-worker01 back in the cluster.*has not reported since its start"):
