@@ -158,7 +158,7 @@ _PARTS = (
     ),
     Part(
         "upgrades",
-        45,
+        65,
         "the drills upgrade and update on a released site",
         (Step("pytest -s -x tests/target/test_upgrades.py"),),
         before=(DELETE,),
