@@ -69,6 +69,7 @@ from provisioning.nodes import texts
 from provisioning.report import WOULD_CHANGE, print_build_result
 from provisioning.target.state import EnvironmentLocked, State
 from tests.support import powers
+from tests.support.leases import create_coordination
 
 ROOT = Path(__file__).parents[2]
 
@@ -796,7 +797,7 @@ def test_restarted_worker_stays_cordoned_only_if_its_owner_cordoned_it(
     survey = mock.Mock(environment=environment, contents={}, **{"running.return_value": {worker}})
     survey.hypervisor.call.return_value = [{"key": "memory", "value": "1"}]
     survey.shell.check.return_value = "@1000"  # when kubelet started
-    MachinesRestarted(survey, mock.Mock(core=core), ()).apply()
+    MachinesRestarted(survey, mock.Mock(core=core, coordination=create_coordination()), ()).apply()
     survey.hypervisor.reboot.assert_called_once_with(worker.vmid)
     assert bool(node.spec.unschedulable) is manually_cordoned
 

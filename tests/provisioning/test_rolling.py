@@ -25,6 +25,7 @@ from provisioning.actions.system_updates import LIST, RESTART_DUE, MachinesUpdat
 from provisioning.actions.upgrade import RELEASE, KubernetesUpgraded, remove_image_tags
 from provisioning.target.edits import check_version
 from provisioning.target.survey import parse
+from tests.support.leases import create_lease
 
 SUPPORTED = load_environment(find_environment("supported"))
 MASTERS, WORKERS = SUPPORTED.with_role(Role.CONTROL_PLANE), SUPPORTED.with_role(Role.WORKER)
@@ -47,12 +48,6 @@ def create_disks(version="1.36", etcd="3.6.17-0", **rows):
 def write_rows(kubelet, control_plane="", upgrading=""):
     rows = {"endpoint": "any", "kubelet version": kubelet, "version": control_plane, "upgrading": upgrading}
     return "\n".join(f"{key}\t{value}" for key, value in rows.items() if value)
-
-
-def create_lease(acquired_s, renewed_s, holder="master01"):
-    times = {"acquire_time": acquired_s, "renew_time": renewed_s}
-    times = {name: datetime.fromtimestamp(at_s, UTC) for name, at_s in times.items()}
-    return SimpleNamespace(spec=SimpleNamespace(holder_identity=holder, lease_duration_seconds=15, **times))
 
 
 class Target(Watch):

@@ -40,6 +40,7 @@ from provisioning.nodes.job import Job, NdbJob, NodeResult, PreparationResult
 from provisioning.nodes.texts import digest, ndb_config
 from provisioning.target.state import State
 from provisioning.target.survey import Survey
+from tests.support.leases import create_coordination
 
 # Actions for parts that this target does not have.
 OMITTED_ACTIONS = frozenset(
@@ -893,6 +894,7 @@ class FakeCluster:
         self.target = target
         self.environment = environment
         self.exists = exists
+        self.coordination = create_coordination()
 
     def list_manual_settings(self, _: object) -> list[str]:
         return []
