@@ -51,7 +51,7 @@ def select_evictable(pods: Sequence[client.V1Pod]) -> list[client.V1Pod]:
 
 
 def await_controllers(cluster: Cluster) -> None:
-    """Wait until a controller manager renews its lease, and has held it for a whole term; raises ActionFailed.
+    """Wait until a controller manager renews its lease, and has held it for its duration; raises ActionFailed.
 
     Without a leader whose controllers have started, Services keep sending requests to evicted Pods. That is so for
     about 20 s after a control-plane node has restarted, although all nodes and Pods are Ready.
@@ -65,15 +65,15 @@ def await_controllers(cluster: Cluster) -> None:
             read = cluster.coordination.read_namespaced_lease
             lease = read(MANAGER, "kube-system", _request_timeout=REQUEST_TIMEOUT_S).spec
         except ApiException as error:
-            raise NotYet(f"the API returned {error.status} {error.reason} for its lease") from error
+            raise NotYet(f"the API returned {error.status} {error.reason} for the lease") from error
         renewals.add(lease.renew_time)
         if len(renewals) == 1 or not lease.holder_identity:
-            raise NotYet("nobody renews its lease")
+            raise NotYet("no leader renews the lease")
         if (lease.renew_time - lease.acquire_time).total_seconds() < lease.lease_duration_seconds:
             raise NotYet(f"{lease.holder_identity} has only just become the leader")
 
     command = f"kubectl --namespace kube-system logs --selector component={MANAGER}"
-    retry_until_done("a controller manager at work", require_leader, DRAIN_TIMEOUT_S, command=command)
+    retry_until_done("an active controller manager", require_leader, DRAIN_TIMEOUT_S, command=command)
 
 
 def drain(cluster: Cluster, node: str) -> None:

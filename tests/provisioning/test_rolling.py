@@ -152,7 +152,7 @@ def test_drain_begins_only_when_controllers_would_remove_its_endpoints(before):
 def test_nothing_is_drained_without_a_leader_unless_none_is_elected(monkeypatch):
     monkeypatch.setattr(drain, "DRAIN_TIMEOUT_S", 0)
     cluster = Target(SUPPORTED, {}).cluster
-    with pytest.raises(ActionFailed, match=r"a controller manager at work.*nobody renews its lease"):
+    with pytest.raises(ActionFailed, match=r"an active controller manager.*no leader renews the lease"):
         drain.drain(cluster, WORKERS[0].name)
     assert not cluster.core.patch_node.called
     cluster.environment = mock.Mock(**{"kubernetes.controller_manager": {"leader-elect": "false"}})
