@@ -18,7 +18,7 @@ from chaos.evaluation.loss import (
     start_at_fault,
     start_with_round,
 )
-from chaos.evaluation.outages import Outage
+from chaos.evaluation.outages import Outage, name_error
 from chaos.evaluation.rules import ServiceRound, list_broken_rules
 from chaos.record.history import NOT_MOUNTED, History, ProbeResult, TimeLimit
 from chaos.record.scenario import read_scenario
@@ -113,7 +113,7 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
         for outage in own
         if (not is_delay_only(outage, until_s) or outage in waits)
         and outage is not forgiven
-        and not _is_drained(outage, faults)
+        and not _is_drained(outage, faults, probes)
     ]
     rounds = tuple(
         (measure_round(relevant, group, next_s, until_s), _find_limit(group, limits))
@@ -136,11 +136,13 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
     )
 
 
-def _is_drained(outage: Outage, faults: Sequence[InjectedFault]) -> bool:
-    """Whether a drain has taken away the replica in whose volume the files are probed."""
-    return NOT_MOUNTED in dict(outage.errors) and any(
-        fault.name == DRAIN and fault.inject_began_s <= outage.began_s <= get_heal_s([fault]) for fault in faults
-    )
+def _is_drained(outage: Outage, faults: Sequence[InjectedFault], probes: Sequence[ProbeResult]) -> bool:
+    """Whether a drain has taken away the replica in whose volume the files are probed, and caused no other error."""
+    for fault in faults:
+        if fault.name == DRAIN and fault.inject_began_s <= outage.began_s <= (ended_s := get_heal_s([fault])):
+            failed = [probe for probe in probes if not probe.ok and outage.began_s <= probe.ended_s <= ended_s]
+            return {name_error(probe) for probe in failed} == {NOT_MOUNTED}
+    return False
 
 
 def _select_waits_for_takeover(

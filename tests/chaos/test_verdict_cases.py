@@ -458,3 +458,16 @@ def test_drain_may_take_the_volume_in_which_files_are_probed(after_s, error, wor
     lost = Loss(("nfs/read", "nfs/write"), after_s, 3, error=f"OSError: {error}", number=0)
     judged = judge(plan, lost)
     assert judged.word == word, judged.text
+
+
+@pytest.mark.parametrize(
+    "errors", [("the volume is not mounted here", "I/O error"), ("I/O error", "the volume is not mounted here")]
+)
+def test_missing_mount_hides_no_other_error_of_a_drain(errors):
+    plan = maintenance("supported", "update", Role.WORKER, DRAIN, REBOOT, lead_s=60)
+    lost = [
+        Loss(("nfs/read",), after_s, 2, error=f"OSError: {error}", number=0)
+        for after_s, error in zip((4, 6), errors, strict=True)
+    ]
+    judged = judge(plan, *lost)
+    assert judged.word == "failed", judged.text
