@@ -10,12 +10,11 @@ from requests import codes
 
 from common.poll import NotYet
 from provisioning.actions.addons import retry_until_done
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from provisioning.clients.kubernetes import CONTROLLER_MANAGER, REQUEST_TIMEOUT_S, Cluster
 
 CORDONED = "haproof/cordoned"  # annotation by which a build finds nodes that an interrupted build left cordoned
 MIRROR = "kubernetes.io/config.mirror"  # annotation of static Pods
 DRAIN_TIMEOUT_S = 300
-MANAGER = "kube-controller-manager"  # the name of its lease
 
 
 def cordon(cluster: Cluster, node: str) -> None:
@@ -63,7 +62,7 @@ def await_controllers(cluster: Cluster) -> None:
     def require_leader() -> None:
         try:
             read = cluster.coordination.read_namespaced_lease
-            lease = read(MANAGER, "kube-system", _request_timeout=REQUEST_TIMEOUT_S).spec
+            lease = read(CONTROLLER_MANAGER, "kube-system", _request_timeout=REQUEST_TIMEOUT_S).spec
         except ApiException as error:
             raise NotYet(f"the API returned {error.status} {error.reason} for the lease") from error
         renewals.add(lease.renew_time)
@@ -72,7 +71,7 @@ def await_controllers(cluster: Cluster) -> None:
         if (lease.renew_time - lease.acquire_time).total_seconds() < lease.lease_duration_seconds:
             raise NotYet(f"{lease.holder_identity} has only just become the leader")
 
-    command = f"kubectl --namespace kube-system logs --selector component={MANAGER}"
+    command = f"kubectl --namespace kube-system logs --selector component={CONTROLLER_MANAGER}"
     retry_until_done("an active controller manager", require_leader, DRAIN_TIMEOUT_S, command=command)
 
 

@@ -26,8 +26,9 @@ from provisioning.action import ActionFailed
 from provisioning.clients.ssh import Shell
 
 FIELD_MANAGER = "haproof"
+CONTROLLER_MANAGER = "kube-controller-manager"  # the name of its lease, its label and its field manager
 # Field managers of Kubernetes, MetalLB and haproof. Settings of any other were added manually.
-CONTROLLERS = {"kube-apiserver", "kube-controller-manager", "controller", "speaker", "MetalLB", FIELD_MANAGER}
+CONTROLLERS = {"kube-apiserver", CONTROLLER_MANAGER, "controller", "speaker", "MetalLB", FIELD_MANAGER}
 REQUEST_TIMEOUT_S = 30
 FIELDS_NAMED_MAX = 3  # for each object, in the line that says what would change
 # Errors while an API server or a webhook is not up yet.

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from common.duration import parse_duration_s
 from provisioning.clients.kubeconfig import Item
+from provisioning.clients.kubernetes import CONTROLLER_MANAGER
 from provisioning.existing.facts import ClusterTimers, Mobility, Tie, Timer, Volume
 from provisioning.existing.objects import ClusterObjects, get_condition, get_name, get_owner, has_image
 from provisioning.existing.products import longhorn
@@ -16,12 +17,14 @@ UNREACHABLE, NOT_READY = "node.kubernetes.io/unreachable", "node.kubernetes.io/n
 TOLERATION_S = 300.0  # of the admission controller DefaultTolerationSeconds
 CREATION_S = 3.0  # from the scheduling of a Pod to the start of its container, if the node has the image
 START_MAX_S = 120.0  # beyond the probe's delay; a Pod that became ready later was probably ready once before
-LEASES, MANAGER = "coordination.k8s.io/v1", "kube-controller-manager"
+LEASES = "coordination.k8s.io/v1"
 
 
 def read_timers(objects: ClusterObjects) -> ClusterTimers:
     """From the flags of the controller manager or of k3s, and from the leases."""
-    texts = [str(pod["spec"]["containers"]) for pod in objects.pods if pod["metadata"]["name"].startswith(MANAGER)]
+    texts = [
+        str(pod["spec"]["containers"]) for pod in objects.pods if pod["metadata"]["name"].startswith(CONTROLLER_MANAGER)
+    ]
     has_manifest = bool(texts)
     for node in objects.nodes:
         arguments = (node["metadata"].get("annotations") or {}).get("k3s.io/node-args", "")
@@ -40,7 +43,7 @@ def read_timers(objects: ClusterObjects) -> ClusterTimers:
     of_nodes = [
         spec.get("leaseDurationSeconds", 0) for name, spec in leases.items() if name.startswith("kube-node-lease/")
     ]
-    leader, lease_s = leases.get(f"kube-system/{MANAGER}", {}), max(of_nodes, default=0)
+    leader, lease_s = leases.get(f"kube-system/{CONTROLLER_MANAGER}", {}), max(of_nodes, default=0)
     return ClusterTimers(
         grace=read_flag("node-monitor-grace-period", 40.0 if minor and int(minor[1]) < 32 else 50.0),
         monitor=read_flag("node-monitor-period", 5.0),
