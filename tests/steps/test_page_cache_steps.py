@@ -124,8 +124,9 @@ def lose_wordpress(site, caches, editor, state=SiteState.DOWN):
     def is_old():
         return int(caches.connect()["srv-tunnel02"].request("GET", "/").headers["Age"]) > WAIT_S
 
+    request = mock.create_autospec(pytest.FixtureRequest, instance=True)
     with mock.patch.object(steps, "diagnose", return_value=(Conclusion(state, "The site works."), None)):
-        view = steps.look_during_outage(caches, SimpleNamespace(run_for=run_for, target=None, env=""), None)
+        view = steps.look_during_outage(caches, SimpleNamespace(run_for=run_for, env=""), request)
     steps.readers_were_served(view)
     steps.status_was_down(view)
 
