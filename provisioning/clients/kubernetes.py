@@ -33,6 +33,7 @@ REQUEST_TIMEOUT_S = 30
 FIELDS_NAMED_MAX = 3  # for each object, in the line that says what would change
 # Errors while an API server or a webhook is not up yet.
 UNAVAILABLE = (urllib3.exceptions.HTTPError, ConnectionError)
+_ABSENT = object()
 
 
 class LeanApiClient(client.ApiClient):  # type: ignore[misc]
@@ -139,7 +140,9 @@ class Cluster:
                 live = read_live(dynamic, document)
             except (ResourceNotFoundError, DynamicApiError):
                 continue  # a build creates it
-            lines += [f"{describe(document)}: {line}" for line in find_manual_settings(document, live)]
+            if find_manual_settings(document, live):  # most objects need no dry run
+                settings = find_manual_settings(document, live, read_defaults(dynamic, document))
+                lines += [f"{describe(document)}: {line}" for line in settings]
         return lines
 
     def apply(self, documents: list[dict[str, Any]]) -> None:
@@ -241,33 +244,52 @@ def remove_server_fields(document: dict[str, Any]) -> dict[str, Any]:
     return {**{key: value for key, value in document.items() if key != "status"}, "metadata": metadata}
 
 
-def find_manual_settings(document: dict[str, Any], live: dict[str, Any]) -> list[str]:
-    """Settings of a `live` object that neither `document` nor a controller set, with their field manager."""
+def read_defaults(dynamic: DynamicClient, document: dict[str, Any]) -> dict[str, Any]:
+    """`document` with the API server's defaults, from a dry run under another name; empty if the API rejects that."""
+    metadata = {**document["metadata"], "name": f"{document['metadata']['name']}-defaults"}
+    try:
+        return apply_one(dynamic, {**document, "metadata": metadata}, dry_run=True)
+    except DynamicApiError:
+        return {}
+
+
+def find_manual_settings(
+    document: dict[str, Any], live: dict[str, Any], defaults: dict[str, Any] | None = None
+) -> list[str]:
+    """Settings of a `live` object that neither `document` nor a controller set, with their field manager.
+
+    Values that `defaults` has as well do not count: whoever restores a part of an object becomes their manager.
+    """
+    specs = [each.get("spec") for each in (document, live, defaults or {})]
     return [
         f"spec.{path}, set by {entry['manager']}"
         for entry in live["metadata"].get("managedFields") or []
         if entry["manager"] not in CONTROLLERS and not entry.get("subresource")
-        for path in undeclared(entry.get("fieldsV1", {}).get("f:spec", {}), document.get("spec"))
+        for path in undeclared(entry.get("fieldsV1", {}).get("f:spec", {}), *specs)
         if "annotations" not in path  # such as the one of `kubectl rollout restart`
     ]
 
 
-def undeclared(fields: dict[str, Any], declared: Any) -> Iterator[str]:
-    """Paths among managed `fields` (FieldsV1 of the Kubernetes API) that `declared` does not have.
-
-    A key `f:NAME` is a field; `k:{…}` is the list item with these values, in JSON.
-    """
+def undeclared(fields: dict[str, Any], declared: Any, live: Any = None, defaults: Any = None) -> Iterator[str]:
+    """Paths among managed `fields` (FieldsV1 of the Kubernetes API) that are neither declared nor at their default."""
     for key, inner in fields.items():
         kind, _, name = key.partition(":")
-        if kind == "f":
-            if not isinstance(declared, dict) or name not in declared:
-                yield name
-            else:
-                yield from (f"{name}.{path}" for path in undeclared(inner, declared[name]))
-        elif kind == "k":
-            item_key = json.loads(name).items()
-            item = next((each for each in declared or () if isinstance(each, dict) and item_key <= each.items()), None)
-            yield from [name] if item is None else (f"{name}.{path}" for path in undeclared(inner, item))
+        if kind not in ("f", "k"):
+            continue
+        wanted, value, default = (_select_field(key, each) for each in (declared, live, defaults))
+        if wanted is not _ABSENT:
+            yield from (f"{name}.{path}" for path in undeclared(inner, wanted, value, default))
+        elif default is _ABSENT or value != default:
+            yield name
+
+
+def _select_field(key: str, parent: Any) -> Any:
+    """A key `f:NAME` is a field; `k:{…}` is the list item with these values, in JSON."""
+    kind, _, name = key.partition(":")
+    if kind == "f":
+        return parent.get(name, _ABSENT) if isinstance(parent, dict) else _ABSENT
+    values, items = json.loads(name).items(), parent if isinstance(parent, list) else ()
+    return next((item for item in items if isinstance(item, dict) and values <= item.items()), _ABSENT)
 
 
 def changed_fields(current: Any, wanted: Any, path: str = "") -> list[str]:
