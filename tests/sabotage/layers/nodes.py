@@ -6,6 +6,11 @@ from environments.roles import Role
 from tests.sabotage.mutation import Mutation, TargetChange, combine_changes, disable_unit, render_edit, run_on, select
 
 DROP_IN = "/etc/systemd/system/kubelet.service.d/20-runtime.conf"
+LATE_RUNTIME_DROP_IN = "/etc/systemd/system/containerd.service.d/sabotage.conf"
+# Without an order, containerd often responds before kubelet connects. With this drop-in, kubelet is always first.
+LATE_RUNTIME = """[Service]
+ExecStartPre=-/usr/bin/timeout 60 /bin/sh -c 'while systemctl show kubelet -p NRestarts | grep -q =0; do sleep 1; done'
+"""
 last_worker = select(Role.WORKER, -1)
 
 
@@ -128,8 +133,9 @@ MUTATIONS = (
         ("A worker is rebooted",),
         "expected no restart of kubelet since the last boot",
         run_on_workers(
-            render_edit(DROP_IN, "s/^After=/Before=/; /^ExecStartPre=/d"),
-            f"mv {DROP_IN}.sabotage {DROP_IN}; systemctl daemon-reload",
+            f"mv {DROP_IN} {DROP_IN}.sabotage; "
+            f"printf %s {shlex.quote(LATE_RUNTIME)} | install -D -m 644 /dev/stdin {LATE_RUNTIME_DROP_IN}",
+            f"rm -f {LATE_RUNTIME_DROP_IN}; mv {DROP_IN}.sabotage {DROP_IN}; systemctl daemon-reload",
         ),
     ),
     Mutation(

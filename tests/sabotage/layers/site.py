@@ -306,7 +306,7 @@ MUTATIONS = (
             f'{{"containers": [{{"name": "wordpress", "env": [{KEYS_PER_POD}]}}]}}',
             f'{{"containers": [{{"name": "wordpress", "env": [{NO_KEYS}]}}]}}',
         ),
-        may=("P4", "P7"),  # their scenarios log in, and another replica serves the next request
+        may=("P4", "P7", "P9", "P10"),  # their scenarios log in, and another replica serves the next request
     ),
     Mutation(
         "no-readiness-probe",

@@ -1,25 +1,22 @@
 """A probe that requests each page once and then uses its cache: it never sees an outage."""
 
 import sys
-from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from chaos.record import probe
 from tests.sabotage.mutants import replace_module
 
+original = probe.VisitorProbe.observe
+responses: dict[str, probe.Observation] = {}
 
-def cache_success(check: Callable[[Any], None]) -> Callable[[Any], None]:
-    """Wrap the `check` method of a probe: after a service has responded once, do not request it again."""
-    responded = set[str]()
 
-    def check_once(service_probe: Any) -> None:
-        if service_probe.service not in responded:
-            check(service_probe)
-            responded.add(service_probe.service)
-
-    return check_once
+def observe_once(page_probe: probe.VisitorProbe) -> probe.Observation:
+    """After a service has responded correctly, do not request it again."""
+    seen = responses.get(page_probe.service) or original(page_probe)
+    if not seen.problem:
+        responses[page_probe.service] = seen
+    return seen
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -28,6 +25,5 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 if __name__ == "__main__":
-    for kind in (probe.PageProbe, probe.PublicPageProbe):
-        setattr(kind, "check", cache_success(kind.check))  # noqa: B010 - mypy forbids what this does
+    setattr(probe.VisitorProbe, "observe", observe_once)  # noqa: B010 - mypy forbids what this does
     sys.exit(probe.main())
