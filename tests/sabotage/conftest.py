@@ -31,7 +31,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(scope="session")
 def note(pytestconfig: pytest.Config, say: Callable[[str], None]) -> Callable[[MutationResult], None]:
-    """Record the result of a mutation, and print it at once: the complete matrix takes up to 90 minutes."""
+    """Record the result of a mutation, and print it at once: the complete matrix takes hours."""
 
     def record_result(row: MutationResult) -> None:
         pytestconfig.stash[MATRIX].append(row)

@@ -87,11 +87,7 @@ def pick_unrelated_scenarios(mutation: Mutation, seed: int, count: int) -> tuple
 
 def pick_mutations(mutations: Iterable[Mutation], seed: int, count: int) -> tuple[Mutation, ...]:
     """Pick `count` mutations by a seed, spread over the layers, among those that acceptance scenarios detect."""
-    candidates = [
-        mutation
-        for mutation in mutations
-        if not mutation.rollback and all("acceptance" in SCENARIOS[name] for name in mutation.scenarios)
-    ]
+    candidates = [mutation for mutation in mutations if not mutation.is_disruptive]
     count_by_layer: Counter[str] = Counter()
     ranked = []
     for mutation in random.Random(seed).sample(candidates, len(candidates)):

@@ -43,6 +43,11 @@ class Mutation:
         return self.breaks.union(self.may)
 
     @property
+    def is_disruptive(self) -> bool:
+        """Whether a drill or another disruptive scenario must detect it, or a rollback must undo it."""
+        return self.rollback or any("acceptance" not in SCENARIOS[name] for name in self.scenarios)
+
+    @property
     def layer(self) -> str:
         """The layer of its first scenario."""
         return next(iter(SCENARIOS[self.scenarios[0]] & LAYERS))

@@ -23,7 +23,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     count = metafunc.config.getoption("--mutations", default=None)
     mutations = ALL_MUTATIONS if count is None else pick_mutations(ALL_MUTATIONS, metafunc.config.option.seed, count)
-    metafunc.parametrize("mutation", mutations, ids=lambda mutation: mutation.name)
+    cases = [
+        pytest.param(mutation, id=mutation.name, marks=[pytest.mark.slow_mutation] if mutation.is_disruptive else [])
+        for mutation in mutations
+    ]
+    metafunc.parametrize("mutation", cases)
 
 
 def test_mutation_is_detected(

@@ -27,11 +27,12 @@ def render_pages(root: Path) -> dict[Path, str]:
         + _render_outages(results, "What visitors noticed, for uncached requests:", lambda outage: outage.visitors)
         + _render_outages(results, "For pages in the page cache:", lambda outage: outage.readers)
     )
+    parts = [name for name in PARTS if any(name in names for names in SUITES.values())]
     sections = (
         INTRODUCTION,
         f"## Certifications\n{certifications}",
         f"## Suites\n{_render_runs(results, 'suite', SUITES)}",
-        f"## Parts of suites\n{_render_runs(results, 'part', PARTS)}",
+        f"## Parts of suites\n{_render_runs(results, 'part', parts)}",
     )
     readme = GENERATED.sub(lambda _: f"\n{certifications}\n", (root / README).read_text())
     return {root / PAGE: "\n".join(sections), root / README: readme}

@@ -43,6 +43,12 @@ BUILD_CACHED = Step("python -m haproof build --env cached")
 WITH_PLUGINS = {"HAPROOF_PLUGINS": "{PLUGINS}"}
 FOLDERS = {"SITE": "docs/import.md", "PLUGINS": "docs/plugins.md"}  # with the pages that describe them
 
+
+def select_mutations(markers: str) -> Step:
+    """Return the step that runs the mutation tests with these markers."""
+    return Step(f"{CONTINUED} tests/sabotage -m '{markers}' --chaos lab --seed {{SEED}}")
+
+
 _PARTS = (
     *(
         Part(
@@ -144,12 +150,14 @@ _PARTS = (
     ),
     Part("ruler", 30, "measure outages of known length", (Step("python -m tests.benchmarks.ruler", own_network=True),)),
     Part("drills", 75, "all drills on lab.toml", (Step(f"{CONTINUED} features -m drill --chaos lab --drills all"),)),
+    Part("sabotage", 220, "all mutations, in one matrix", (select_mutations("sabotage"),)),
     Part(
-        "sabotage",
-        90,
-        "a scenario must notice each mutation",
-        (Step(f"{CONTINUED} tests/sabotage -m sabotage --chaos lab --seed {{SEED}}"),),
+        "sabotage-checks",
+        105,
+        "acceptance scenarios must notice mutations",
+        (select_mutations("sabotage and not slow_mutation"),),
     ),
+    Part("sabotage-drills", 115, "disruptive scenarios must notice mutations", (select_mutations("slow_mutation"),)),
     Part(
         "quiet",
         120,
@@ -263,7 +271,8 @@ SUITES = {
     "load": ("capacity",),
     "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
     "outages": ("ruler", "drills"),
-    "mutations": ("sabotage",),
+    "mutations": ("sabotage-checks",),
+    "slow-mutations": ("sabotage-drills",),
     "false-alarms": ("quiet",),
     "builds": ("faults",),
     "releases": ("upgrades", "takeover"),
