@@ -258,7 +258,8 @@ def find_manual_settings(
 ) -> list[str]:
     """Settings of a `live` object that neither `document` nor a controller set, with their field manager.
 
-    Values that `defaults` has as well do not count: whoever restores a part of an object becomes their manager.
+    Values equal to those in `defaults` are ignored: the API server assigns its defaults to the field manager of
+    the request, such as a `kubectl patch` that restores a probe.
     """
     specs = [each.get("spec") for each in (document, live, defaults or {})]
     return [

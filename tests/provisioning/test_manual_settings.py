@@ -1,4 +1,4 @@
-"""Whoever restores a part of an object becomes the field manager of its defaults. They are no manual settings."""
+"""The API server assigns its defaults to the field manager of a request. They are not manual settings."""
 
 from copy import deepcopy
 from types import SimpleNamespace
