@@ -8,7 +8,7 @@ import typer
 from tests.suites.pages import PAGE, write_pages
 from tests.suites.results import NoResult, add_result, read_certification
 from tests.suites.runner import Run
-from tests.suites.table import ALIASES, FOLDERS, PARTS, SUITES
+from tests.suites.table import ALIASES, FOLDERS, PARTS, PARTS_OF_SUITES, SUITES
 from tests.support.unfinished_run import identify_code
 
 ROOT = Path(__file__).parents[2]
@@ -68,7 +68,7 @@ def pages() -> None:
 
 def _print_table() -> None:
     typer.echo("make long SUITE=NAME runs a suite or a part. A suite deletes the lab's machines.")
-    alone = [name for name in PARTS if not any(name in names for names in SUITES.values())]
+    alone = [name for name in PARTS if name not in PARTS_OF_SUITES]
     for suite, names in (SUITES | {"(in no suite)": alone}).items():
         typer.echo(f"\n{suite:<21}{sum(PARTS[name].minutes for name in names):>3} min")
         for name in names:

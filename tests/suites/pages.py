@@ -6,7 +6,7 @@ from pathlib import Path
 
 from chaos.drills import DRILLS
 from tests.suites.results import Kind, Outage, Result, read_results
-from tests.suites.table import DESIGNS, PARTS, SUITES
+from tests.suites.table import DESIGNS, PARTS_OF_SUITES, SUITES
 
 PAGE, README = "docs/reference/results.md", "README.md"
 GENERATED = re.compile(r"(?<=<!-- generated results -->\n).*?(?=<!-- end of generated results -->)", re.DOTALL)
@@ -27,12 +27,11 @@ def render_pages(root: Path) -> dict[Path, str]:
         + _render_outages(results, "What visitors noticed, for uncached requests:", lambda outage: outage.visitors)
         + _render_outages(results, "For pages in the page cache:", lambda outage: outage.readers)
     )
-    parts = [name for name in PARTS if any(name in names for names in SUITES.values())]
     sections = (
         INTRODUCTION,
         f"## Certifications\n{certifications}",
         f"## Suites\n{_render_runs(results, 'suite', SUITES)}",
-        f"## Parts of suites\n{_render_runs(results, 'part', parts)}",
+        f"## Parts of suites\n{_render_runs(results, 'part', PARTS_OF_SUITES)}",
     )
     readme = GENERATED.sub(lambda _: f"\n{certifications}\n", (root / README).read_text())
     return {root / PAGE: "\n".join(sections), root / README: readme}

@@ -280,3 +280,4 @@ SUITES = {
     "wordpress": ("plugins", "owner", "shop"),
     "emulator": ("vm", "emulation"),
 }
+PARTS_OF_SUITES = tuple(name for name in PARTS if any(name in names for names in SUITES.values()))
