@@ -1,12 +1,13 @@
 """A mutant must differ from the part that it replaces. These tests need no target."""
 
-import json
 from http.server import HTTPServer
 
 import pytest
 
+from chaos.record.history import ProbeResult
 from chaos.record.probe import PageProbe, ProbePlan
 from chaos.record.recorder import start_recorder
+from chaos.record.tail import Tail
 from common.poll import poll
 from tests.benchmarks.ruler import OkHandler
 from tests.support.served import run_server
@@ -27,8 +28,7 @@ def test_probe_with_a_cache_sees_no_outage(tmp_path, module, sees_outage):
     file = tmp_path / "probes.jsonl"
 
     def read_errors():
-        lines = file.read_text().split("\n")[:-1] if file.exists() else []
-        return [record.get("error") for record in map(json.loads, lines) if record.get("service") == "page"]
+        return [event.error for event in Tail(file).read() if isinstance(event, ProbeResult)]
 
     with run_server(HTTPServer(("127.0.0.1", 0), RespondsOnce)) as server, start_recorder(module, file) as recorder:
         page = PageProbe(service="page", host="127.0.0.1", port=server.server_port, interval_s=0.2)
