@@ -135,7 +135,9 @@ MUTATIONS = (
         run_on_workers(
             f"mv {DROP_IN} {DROP_IN}.sabotage; "
             f"printf %s {shlex.quote(LATE_RUNTIME)} | install -D -m 644 /dev/stdin {LATE_RUNTIME_DROP_IN}",
-            f"rm -f {LATE_RUNTIME_DROP_IN}; mv {DROP_IN}.sabotage {DROP_IN}; systemctl daemon-reload",
+            # reset-failed clears the count of restarts: the next drill may reboot another worker.
+            f"rm -f {LATE_RUNTIME_DROP_IN}; mv {DROP_IN}.sabotage {DROP_IN}; systemctl daemon-reload; "
+            "systemctl reset-failed kubelet",
         ),
     ),
     Mutation(
