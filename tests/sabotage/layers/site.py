@@ -281,7 +281,10 @@ MUTATIONS = (
     ),
     Mutation(
         "cached-page-on-one-replica",
-        ("A post that is published through the virtual address is there for everybody",),
+        (
+            "A post that is published through the virtual address is there for everybody",
+            "A private post that is saved through the virtual address is on every replica",
+        ),
         "in the list of posts, found no such post",
         combine_changes(
             restart_replicas_at_the_end,
