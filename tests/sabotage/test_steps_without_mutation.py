@@ -1,4 +1,4 @@
-"""Scenarios that are "not tested" on lab.toml, whatever a mutation changes. Their steps fail on mocks."""
+"""Scenarios that cannot pass on lab.toml, so no mutation can show that they fail. Their steps run on mocks."""
 
 from ipaddress import IPv4Network
 from types import SimpleNamespace
