@@ -77,15 +77,20 @@ class MutationHarness:
         """Run kubectl as the cluster's administrator and return its output; raises ActionFailed."""
         return self.run(self.with_role(Role.CONTROL_PLANE), f"{KUBECTL}kubectl {arguments}", stdin)
 
-    def run_scenarios(self, scenarios: Collection[str], plugin: str = "") -> Mapping[str, Finding]:
-        """Run scenarios with `pytest --no-build` and return the findings; raises ScenariosNotRun if one is missing."""
+    def run_scenarios(
+        self, scenarios: Collection[str], plugin: str = "", *, seed: int | None = None
+    ) -> Mapping[str, Finding]:
+        """Run scenarios with `pytest --no-build` and return the findings; raises ScenariosNotRun if one is missing.
+
+        `seed` selects the machines that drills hit.
+        """
         if not scenarios:
             return {}
         with tempfile.TemporaryDirectory() as folder:
             names, results, output = (Path(folder) / name for name in ("scenarios.json", "results.json", "output"))
             names.write_text(json.dumps(sorted(scenarios)))
             arguments = ["features", "-q", "--no-build", "--env", self.env, "--chaos", self.environment.name]
-            arguments += ["--drills", "all"]
+            arguments += ["--drills", "all", *([] if seed is None else ["--seed", str(seed)])]
             arguments += ["-p", COLLECTOR, "--scenarios", str(names), "--results", str(results)]
             # Hypothesis' plugin imports all of Hypothesis when a run ends: that adds half of the run's time.
             arguments += ["-p", "no:hypothesispytest", "-p", "no:cacheprovider", *(["-p", plugin] if plugin else [])]

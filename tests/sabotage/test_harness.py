@@ -27,16 +27,19 @@ def create_harness() -> MutationHarness:
     return MutationHarness(SimpleNamespace(environment=LAB), "lab")  # type: ignore[arg-type]
 
 
-def replace_pytest(monkeypatch: pytest.MonkeyPatch, code: int, results: dict[str, tuple[str, str]] | None) -> None:
-    """Replace pytest by a function that writes `results` and returns `code`."""
+def replace_pytest(monkeypatch: pytest.MonkeyPatch, code: int, results: dict[str, tuple[str, str]] | None) -> list[str]:
+    """Replace pytest by a function that writes `results` and returns `code`; returns the list of its command lines."""
+    commands = []
 
     def run(arguments: Sequence[str], _: Path, output: Path, __: float) -> int:
+        commands.append(" ".join(arguments))
         if results is not None:
             Path(arguments[arguments.index("--results") + 1]).write_text(json.dumps(results))
         output.write_text("the lab is locked by another run")
         return code
 
     monkeypatch.setattr(forked, "run", run)
+    return commands
 
 
 PASSED = ("proven", "")
@@ -49,6 +52,14 @@ def test_run_scenarios_returns_a_finding_for_each_scenario(monkeypatch: pytest.M
         "No swap": Verdict.REFUTED,
         "Front page": Verdict.PROVEN,
     }
+
+
+def test_drills_get_the_seed(monkeypatch):
+    commands = replace_pytest(monkeypatch, 0, {"No swap": PASSED})
+    for seed in (0, None):
+        create_harness().run_scenarios(["No swap"], seed=seed)
+    assert " --seed 0 " in commands[0]
+    assert "--seed" not in commands[1]
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,8 @@ def test_mutation_is_detected(
     record_property: Callable[[str, object], None],
     pytestconfig: pytest.Config,
 ) -> None:
-    unrelated = pick_unrelated_scenarios(mutation, pytestconfig.option.seed, UNRELATED_SCENARIOS)
+    seed = pytestconfig.option.seed
+    unrelated = pick_unrelated_scenarios(mutation, seed, UNRELATED_SCENARIOS)
     findings: Mapping[str, Finding] = {}
     problem, started_s, detection_s = "", time.monotonic(), 0.0
     try:
@@ -45,7 +46,7 @@ def test_mutation_is_detected(
             if mutation.rollback:
                 undo.callback(harness.roll_back)
             undo.enter_context(mutation.apply(harness))
-            findings = harness.run_scenarios({*mutation.scenarios, *unrelated}, mutation.plugin)
+            findings = harness.run_scenarios({*mutation.scenarios, *unrelated}, mutation.plugin, seed=seed)
             detection_s = time.monotonic() - started_s
     except Exception as error:  # noqa: BLE001 - the next mutation must not start on a broken target
         problem = f"it could not be applied or undone: {type(error).__name__}: {error}"
@@ -53,8 +54,8 @@ def test_mutation_is_detected(
     recovery_error = ""
     try:
         harness.wait_until_healthy()
-        # The scenarios that detected the mutation must pass again.
-        findings_after = harness.run_scenarios(row.detected)
+        # The scenarios that detected the mutation must pass again, whichever machine their drills hit.
+        findings_after = harness.run_scenarios(row.detected, seed=seed + 1)
         recovery_error = "; ".join(
             f"after the undo, “{name}” is {finding.verdict}: {finding.reason}"
             for name, finding in findings_after.items()
