@@ -6,7 +6,7 @@ from contextlib import suppress
 from ipaddress import IPv4Interface
 from pathlib import Path
 
-from pyroute2 import IPRoute
+from pyroute2 import IPRoute, NetlinkError
 
 from lab import edge, wordpress_org
 from lab.daemon import namespace
@@ -28,6 +28,7 @@ RULES = (
     # Guests and visitors reach neither the hosts of a cluster nor their BMCs.
     ("iptables", "-A", "INPUT", "!", "-i", "lo", "-d", str(MANAGEMENT_NETWORK), *REFUSE),
 )
+QUEUE_HANDLE = 1 << 16  # "1:" in tc(8)
 NAME_SERVER = BRIDGES[0].address.ip  # the hypervisor's; for machines that declare no name server
 
 
@@ -135,3 +136,19 @@ def set_link(name: str, up: bool) -> bool:
         if indexes:
             links.link("set", index=indexes[0], state="up" if up else "down")
         return bool(indexes)
+
+
+def set_delivery(name: str, delivers: bool) -> None:
+    """Deliver or drop all packets that leave by the interface `name`, if it exists; its link stays as it is.
+
+    Raises OSError.
+    """
+    with IPRoute() as links:
+        for index in links.link_lookup(ifname=name):
+            try:
+                if not delivers:
+                    links.tc("replace", "pfifo", index, QUEUE_HANDLE, limit=0)
+                elif any(queue["handle"] == QUEUE_HANDLE for queue in links.get_qdiscs(index)):
+                    links.tc("del", "pfifo", index, QUEUE_HANDLE, limit=0)
+            except NetlinkError as error:
+                raise OSError(error.code, f"queue of {name}: {os.strerror(error.code)}") from error

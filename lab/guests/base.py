@@ -115,12 +115,16 @@ class BaseDriver(ABC):
         with driver_errors(vmid, "shutdown"):
             poll("power-off", power_off, timeout_s=timeout_s, interval_s=0)
 
-    def suspend(self, vmid: int) -> None:
+    def freeze(self, vmid: int) -> None:
         """Freeze a container's processes, or pause a virtual machine's processors."""
         self._suspend_or_resume(vmid, suspended=True)
 
+    def suspend(self, vmid: int) -> None:
+        """Freeze the guest. That is enough if it has its own kernel."""
+        self.freeze(vmid)
+
     def resume(self, vmid: int) -> None:
-        """Undo `suspend`."""
+        """Undo `freeze` or `suspend`."""
         self._suspend_or_resume(vmid, suspended=False)
 
     def _suspend_or_resume(self, vmid: int, suspended: bool) -> None:
@@ -331,13 +335,13 @@ class BaseDriver(ABC):
 
     @contextmanager
     def _while_suspended(self, vmid: int) -> Iterator[None]:
-        """Suspend a running guest and sync its disks; resume it after the block."""
+        """Freeze a running guest and sync its disks; resume it after the block."""
         state = self.status(vmid).state
         if state == "stopped":
             yield
             return
         if state == "running":
-            self.suspend(vmid)
+            self.freeze(vmid)
         try:
             with driver_errors(vmid, "sync of its disks"):
                 self._sync_disks(vmid)

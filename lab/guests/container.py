@@ -64,6 +64,16 @@ class LxcDriver(BaseDriver):
                 raise DriverError(f"guest {vmid}: start failed: {error}; {_read_lxc_errors(folder.lxc_log)}") from error
             self._update_cpu_weight()
 
+    def suspend(self, vmid: int) -> None:
+        """Freeze the guest and drop the packets to it: the shared kernel would still accept its connections."""
+        super().suspend(vmid)
+        self._set_delivery(vmid, "suspend", delivers=False)
+
+    def resume(self, vmid: int) -> None:
+        """Undo `freeze` or `suspend`."""
+        self._set_delivery(vmid, "resume", delivers=True)
+        super().resume(vmid)
+
     def set_link(self, vmid: int, nic_index: int, up: bool) -> None:
         """Connect or disconnect a NIC; it stays so when the guest reboots itself."""
         operation = f"change of net{nic_index}"
@@ -126,6 +136,12 @@ class LxcDriver(BaseDriver):
 
     def _set_suspended(self, guest: RunningGuest, suspended: bool) -> None:
         self._cgroup.child(str(guest.spec.vmid)).freeze(suspended)
+
+    def _set_delivery(self, vmid: int, operation: str, *, delivers: bool) -> None:
+        guest = self._require_running(vmid, operation)
+        with driver_errors(vmid, operation):
+            for nic in guest.spec.nics:
+                network.set_delivery(host_interface_name(vmid, nic.index), delivers)
 
     def _find_pid(self, guest: RunningGuest) -> int | None:
         """Find init: the child of LXC's process."""

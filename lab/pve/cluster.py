@@ -106,7 +106,7 @@ class Cluster:
                             hypervisor.driver.resume(machine.vmid)
                     elif not on and storage.NAS_STORAGE in storages and hypervisor.status(machine).state == "running":
                         hypervisor.hanging.add(machine.vmid)
-                        hypervisor.driver.suspend(machine.vmid)
+                        hypervisor.driver.freeze(machine.vmid)
             if on:
                 hypervisor.hanging.clear()
 

@@ -116,11 +116,14 @@ class Driver(Protocol):
     def shutdown(self, vmid: int, timeout_s: float) -> None:
         """Ask the guest to power off; raises if it is still running after `timeout_s`."""
 
+    def freeze(self, vmid: int) -> None:
+        """Stop all processes of the guest, as if they waited for a disk; its kernel may still respond to packets."""
+
     def suspend(self, vmid: int) -> None:
-        """Stop all processes or processors of the guest, as if it hung."""
+        """Stop the guest, as if it hung: it responds to no packet, and its links stay up."""
 
     def resume(self, vmid: int) -> None:
-        """Undo `suspend`."""
+        """Undo `freeze` or `suspend`."""
 
     def set_link(self, vmid: int, nic_index: int, up: bool) -> None:
         """Connect or disconnect a NIC of a running guest."""

@@ -25,6 +25,7 @@ from lab.guests.folder import GuestFolder
 from lab.mirror import content
 from lab.paths import Paths
 from lab.pve.driver import DataDisk, DriverError, GuestSpec, GuestStatus, Nic
+from provisioning.actions.machines import is_responding
 from provisioning.nodes import texts
 from provisioning.nodes.texts import DISK_DEVICE
 
@@ -290,16 +291,28 @@ def test_shutdown_closes_connections_and_power_cut_does_not(guests: IsolatedGues
 
 def test_suspended_guest_does_not_respond_until_it_resumes(guests: IsolatedGuests) -> None:
     guests.ensure_running(101)
+    count_link_changes = "cat /sys/class/net/ens1[89]/carrier_changes"
+    link_changes = guests.run(101, count_link_changes)
     guests.call_driver("suspend", 101)
     assert guests.status(101).state == "paused"
-    assert not guests.ssh_responds(101)
+    assert not guests.pool.submit(is_responding, "172.31.0.21").result(10)  # as a drill checks a hang
     with pytest.raises(DriverError, match="suspended"):
         guests.call_driver("execute", 101, ["true"])
     guests.call_driver("resume", 101)
     assert guests.ssh_responds(101)
+    assert guests.run(101, count_link_changes) == link_changes
     guests.call_driver("suspend", 101)
     guests.call_driver("stop", 101)
     assert guests.status(101).state == "stopped"
+
+
+def test_frozen_guest_accepts_connections_and_serves_none(guests: IsolatedGuests) -> None:
+    guests.ensure_running(101)
+    guests.call_driver("freeze", 101)
+    assert guests.pool.submit(is_responding, "172.31.0.21").result(10)
+    assert not guests.ssh_responds(101)
+    guests.call_driver("resume", 101)
+    assert guests.ssh_responds(101)
 
 
 def test_disconnected_nic_stays_disconnected_when_the_guest_reboots(guests: IsolatedGuests) -> None:

@@ -87,6 +87,11 @@ class FakeDriver:
         self._enter("shutdown", vmid)
         self.states[vmid] = "stopped"
 
+    def freeze(self, vmid: int) -> None:
+        self._enter("freeze", vmid)
+        self._check_state(vmid, "running")
+        self.states[vmid] = "paused"
+
     def suspend(self, vmid: int) -> None:
         self._enter("suspend", vmid)
         self._check_state(vmid, "running")
