@@ -1,11 +1,13 @@
 """Calibrate the outage measurement: create outages of known length, and measure them as a drill does.
 
-`make ruler` runs this in its own network namespace, where only loopback exists. It takes half an hour, ten minutes of
-it without outages. For a quick check: `--repeats 2 --quiet-s 5`.
+`make ruler` runs this in its own network namespace, where only loopback exists. It takes twenty minutes, ten of
+them without outages. For a quick check: `--repeats 2 --quiet-s 5`.
 """
 
 import argparse
 import http.server
+import select
+import socket
 import statistics
 import subprocess
 import sys
@@ -21,12 +23,14 @@ from chaos.evaluation.outages import Outage, find_all_outages
 from chaos.record.history import FILE, DrillHeader, EventWriter, History, Phase
 from chaos.record.probe import PageProbe, ProbePlan
 from chaos.record.recorder import start_recorder
+from common.poll import poll
 from tests.support.served import run_server
 
 INTERVAL_S = 0.05
 STEADY_S, PAUSE_S, FLAP_S = 5.0, 2.0, 1.0
 LENGTHS_S = (1.0, 3.0, 10.0)
 ACCURATE_SHARE = 0.95
+DATAGRAM_S, NFT_TIMEOUT_S = 0.001, 10.0
 DROP = (
     "add table inet ruler; add chain inet ruler in { type filter hook input priority 0; }; add rule inet ruler in drop"
 )
@@ -34,7 +38,7 @@ DROP = (
 
 @dataclass(frozen=True)
 class TrueOutage:
-    """An outage that this program created; its start and end are accurate to the duration of one `nft` command."""
+    """An outage that this program created; its start and end are accurate to a few milliseconds."""
 
     began_s: float
     ended_s: float
@@ -96,11 +100,22 @@ def run_silent_server() -> Iterator[int]:
         yield server.server_port
 
 
-def run_nft(command: str) -> float:
-    """Change this namespace's packet filter, and return the monotonic time of the change."""
-    before_s = time.monotonic()
-    subprocess.run(["nft", command], check=True)
-    return (before_s + time.monotonic()) / 2
+def is_delivered() -> bool:
+    """Whether a datagram on loopback arrives."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as own:
+        own.bind(("127.0.0.1", 0))
+        own.sendto(b".", own.getsockname())
+        return bool(select.select([own], [], [], DATAGRAM_S)[0])
+
+
+def run_nft(command: str, *, delivers: bool) -> float:
+    """Change this namespace's packet filter, and return the monotonic time at which packets show the change.
+
+    The end of `nft` would not tell that time: after a deletion, it waits for the kernel to free the rules.
+    """
+    with subprocess.Popen(["nft", command]):
+        poll(f"nft {command}", lambda: is_delivered() == delivers, timeout_s=NFT_TIMEOUT_S, interval_s=DATAGRAM_S)
+        return time.monotonic()
 
 
 def wait(seconds: float) -> None:
@@ -110,9 +125,9 @@ def wait(seconds: float) -> None:
 
 def create_outage(seconds: float) -> TrueOutage:
     """Drop all packets for this long, and return the outage."""
-    began_s = run_nft(DROP)
+    began_s = run_nft(DROP, delivers=False)
     wait(seconds)
-    return TrueOutage(began_s, run_nft("delete table inet ruler"))
+    return TrueOutage(began_s, run_nft("delete table inet ruler", delivers=True))
 
 
 def measure(lengths_s: Sequence[float], pause_s: float, quiet_s: float = 0.0) -> CalibrationResult:
