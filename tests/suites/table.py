@@ -148,8 +148,8 @@ _PARTS = (
         (Step("python -m haproof chaos run hypervisor-emptied --env cluster --chaos cluster"),),
         before=(Step("python -m haproof build --env cluster"),),
     ),
-    Part("ruler", 30, "measure outages of known length", (Step("python -m tests.benchmarks.ruler", own_network=True),)),
-    Part("drills", 75, "all drills on lab.toml", (Step(f"{CONTINUED} features -m drill --chaos lab --drills all"),)),
+    Part("ruler", 20, "measure outages of known length", (Step("python -m tests.benchmarks.ruler", own_network=True),)),
+    Part("drills", 100, "all drills on lab.toml", (Step(f"{CONTINUED} features -m drill --chaos lab --drills all"),)),
     Part("sabotage", 220, "all mutations, in one matrix", (select_mutations("sabotage"),)),
     Part(
         "sabotage-checks",
