@@ -113,9 +113,12 @@ def run_nft(command: str, *, delivers: bool) -> float:
 
     The end of `nft` would not tell that time: after a deletion, it waits for the kernel to free the rules.
     """
-    with subprocess.Popen(["nft", command]):
+    with subprocess.Popen(["nft", command]) as nft:
         poll(f"nft {command}", lambda: is_delivered() == delivers, timeout_s=NFT_TIMEOUT_S, interval_s=DATAGRAM_S)
-        return time.monotonic()
+        changed_s = time.monotonic()
+    if nft.returncode:
+        raise subprocess.CalledProcessError(nft.returncode, nft.args)
+    return changed_s
 
 
 def wait(seconds: float) -> None:

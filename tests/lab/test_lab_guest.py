@@ -295,6 +295,7 @@ def test_suspended_guest_does_not_respond_until_it_resumes(guests: IsolatedGuest
     link_changes = guests.run(101, count_link_changes)
     guests.call_driver("suspend", 101)
     assert guests.status(101).state == "paused"
+    assert not guests.ssh_responds(101)
     assert not guests.pool.submit(is_responding, "172.31.0.21").result(10)  # as a drill checks a hang
     with pytest.raises(DriverError, match="suspended"):
         guests.call_driver("execute", 101, ["true"])
