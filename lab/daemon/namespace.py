@@ -51,6 +51,7 @@ def join_network_of(pid: int) -> None:
             leave_joined_network()
             if name not in _origins:
                 _origins[name] = os.open(OWN_NETWORK, os.O_RDONLY)
+                os.dup(handle.fileno())  # stays open, or the kernel would give the name to a later namespace
             join_network(handle.fileno())
 
 

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -55,11 +56,26 @@ def test_lab_starts_in_the_network_from_before_any_other_lab(labs, tmp_path, mon
     assert started_in == [outside]
 
 
-def test_network_that_was_not_joined_is_not_left():
-    def isolate():
-        namespace.enter_new_network()
-        isolated = read_network()
-        namespace.leave_joined_network()
-        return read_network() == isolated
+def stays_in_new_network():
+    namespace.enter_new_network()
+    isolated = read_network()
+    namespace.leave_joined_network()
+    return read_network() == isolated
 
-    assert call_in_thread(isolate)
+
+def test_network_that_was_not_joined_is_not_left():
+    assert call_in_thread(stays_in_new_network)
+
+
+def test_network_of_a_stopped_lab_is_not_confused_with_a_new_one():
+    """The kernel gives the number of a namespace that has ended to the next one."""
+
+    def join_and_leave():
+        with start_network() as pid:
+            namespace.join_network_of(pid)
+        namespace.leave_joined_network()
+
+    for _ in range(5):
+        call_in_thread(join_and_leave)
+    time.sleep(0.5)  # the kernel ends namespaces in the background
+    assert all(call_in_thread(stays_in_new_network) for _ in range(5))
