@@ -19,7 +19,7 @@ from typing import Any, Self
 from kubernetes.client.exceptions import ApiException
 from websocket import WebSocketException
 
-from chaos.database_members import MemberWatch
+from chaos.database_members import MemberWatch, ReturnWatch
 from chaos.faults.selection import RoleSnapshot
 from chaos.front_page import HEALTHY_STATE as HEALTHY_STATE
 from chaos.front_page import NO_ADDRESS as NO_ADDRESS
@@ -274,6 +274,10 @@ class TargetState(StateReader):
     def _members(self) -> MemberWatch:
         return MemberWatch(self.ndb)
 
+    @cached_property
+    def _returns(self) -> ReturnWatch:
+        return ReturnWatch(self.ndb)
+
     @convert_read_errors()
     def roles(self) -> RoleSnapshot:
         """Which machine has which role at the moment; raises UNREACHABLE_ERRORS."""
@@ -460,7 +464,7 @@ class TargetState(StateReader):
         return next(chain.from_iterable(problems), HEALTHY_STATE)
 
     def _database(self) -> str:
-        members = self._members.read()
+        members = self._returns.correct(self._members.read())
         ids = {machine.name: self.ndb.node_id(machine, members) for machine in self.ndb.members}
         missing = [
             f"{name}{STARTING}" if id_ in members and members[id_].starting else name

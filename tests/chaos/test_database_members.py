@@ -9,6 +9,8 @@ import pytest
 from chaos import database_members
 from chaos.database_members import MemberWatch
 from provisioning.action import ActionFailed
+from provisioning.actions.ndb import NdbCluster
+from tests.chaos.test_chaos_fault import ENVIRONMENT, create_target
 
 
 class Cluster:
@@ -92,3 +94,66 @@ def test_failed_login_does_not_bring_back_older_members(cluster, watch):
     for _ in range(2):
         with pytest.raises(ActionFailed, match="no login"):
             watch.read()
+
+
+STARTED = "@10.20.20.212  (mysql-8.0.36 ndb-8.0.36, Nodegroup: 0)"
+CONNECTED = "@10.20.20.220  (mysql-8.0.36 ndb-8.0.36)"
+ABSENT = "(not connected, accepting connect from {})"
+SHOWN = """\
+[ndbd(NDB)]     2 node(s)
+id=2    @10.20.20.211  (mysql-8.0.36 ndb-8.0.36, Nodegroup: 0, *)
+id=3    {data}
+[ndb_mgmd(MGM)] 1 node(s)
+id=1    @10.20.20.210  (mysql-8.0.36 ndb-8.0.36)
+[mysqld(API)]   1 node(s)
+id=4    {sql}
+"""
+
+
+class Machines:
+    """Stands for the shell: the management node shows `data` and `sql`, and the SQL node returns `neighbours`."""
+
+    def __init__(self):
+        self.data, self.sql, self.neighbours = STARTED, CONNECTED, "3\n2\n"
+        self.queries = 0
+
+    def check(self, _machine, _command, stdin="", **_):
+        self.queries += bool(stdin)
+        return self.neighbours if stdin else SHOWN.format(data=self.data, sql=self.sql)
+
+
+@pytest.fixture
+def machines(monkeypatch):
+    monkeypatch.setattr(database_members, "read_node_states", lambda *_: {})
+    return Machines()
+
+
+@pytest.fixture
+def read_state(machines):
+    """It has seen the second data node absent, which the management node now reports as started."""
+    read_state = create_target(ndb=NdbCluster(ENVIRONMENT, machines))._database
+    assert read_state() == "healthy"
+    machines.data = ABSENT.format("srvdbm02")
+    assert read_state() == "down: srvdbm02"
+    machines.data = STARTED
+    return read_state
+
+
+@pytest.mark.parametrize("neighbours", ["0\n", "0\n2\n", ""], ids=["alone", "excluded node answers", "no rows"])
+def test_data_node_has_returned_only_when_the_others_accept_it(machines, read_state, neighbours):
+    machines.neighbours = neighbours
+    assert [read_state(), read_state()] == ["down: srvdbm02 (starting)"] * 2
+    machines.neighbours = "3\n2\n"
+    assert read_state() == "healthy"
+
+
+def test_return_of_a_data_node_costs_one_query(machines, read_state):
+    assert [read_state(), read_state()] == ["healthy"] * 2
+    assert machines.queries == 1
+
+
+def test_return_is_confirmed_when_an_sql_node_has_joined(machines, read_state):
+    machines.sql, machines.neighbours = ABSENT.format("srvdbm-sql01"), "0\n"
+    assert (read_state(), machines.queries) == ("down: srvdbm-sql01", 0)
+    machines.sql = CONNECTED
+    assert read_state() == "down: srvdbm02 (starting)"
