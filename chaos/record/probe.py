@@ -105,16 +105,16 @@ class NetworkProbe(ServiceProbe):
     port: int
 
 
-def source_ports(since_epoch_s: float) -> Iterator[int]:
+def source_ports(since_epoch_s: float, ports: range = SOURCE_PORTS, per_s: int = PORTS_PER_S) -> Iterator[int]:
     """All source ports in an endless cycle; the first depends on the time.
 
     For about two minutes, connection tracking remembers a connection to a machine that lost its power, and sends
     whatever comes from the same port there as well (nf_conntrack_tcp_timeout_syn_sent). The kernel reuses its own ports
     within a minute. Visitors have many addresses and do not notice this; all probes come from one. So no port is used
-    twice in that time, not even by the next process, as long as probes need at most PORTS_PER_S.
+    twice in that time, not even by the next process, as long as at most `per_s` are needed.
     """
-    first = int(since_epoch_s * PORTS_PER_S) % len(SOURCE_PORTS)
-    return cycle([*SOURCE_PORTS[first:], *SOURCE_PORTS[:first]])
+    first = int(since_epoch_s * per_s) % len(ports)
+    return cycle([*ports[first:], *ports[:first]])
 
 
 class VisitorProbe(NetworkProbe):

@@ -18,6 +18,7 @@ from typing import Annotated, Literal
 import pymysql
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
+from chaos.record.editor_ports import use_editor_ports
 from chaos.record.history import EventWriter, WriteResult
 from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
@@ -90,6 +91,7 @@ class EditorLogin(BaseModel):
         with self._lock:
             if self._client is None:
                 client = WordPressClient(self.url)
+                use_editor_ports(client.session)
                 client.session.verify = self.ca or True
                 if self.is_application_password:
                     client.session.auth = (self.user.encode(), self.password.encode())  # type: ignore[assignment]
