@@ -200,7 +200,9 @@ DRILLS: Mapping[str, Drill] = {
         Drill(
             "endpoint-api-frozen",
             "the API server at the API's endpoint freezes",
-            (FaultStep("kube-apiserver frozen", "API endpoint", 35),),
+            # Longer than an election of controller managers and the nodes' grace period together, and shorter than
+            # the eight failed probes after which kubelet restarts the API server.
+            (FaultStep("kube-apiserver frozen", "API endpoint", 75),),
             frozen_api_budgets,
         ),
         # Reboots

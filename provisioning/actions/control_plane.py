@@ -12,7 +12,7 @@ from typing import Any
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.actions.addons import retry_until_done
-from provisioning.actions.kubeadm import Kubeadm, Progress, as_yaml
+from provisioning.actions.kubeadm import Kubeadm, Progress, as_yaml, create_controller_flags, create_server_flag
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 
 PKI = "/etc/kubernetes/pki"
@@ -77,6 +77,10 @@ def parse_settings(output: str, own_address: str = "") -> NodeSettings:
     return NodeSettings(endpoint, frozenset(value for key, _, value in rows if key == "flag"))
 
 
+def _format_flags(*groups: Mapping[str, str]) -> set[str]:
+    return {f"{name}={value}" for flags in groups for name, value in flags.items()}
+
+
 @dataclass(frozen=True)
 class ControlPlaneConfigured:
     """Moves the API's endpoint from a machine's name to the virtual address, node by node, and sets declared flags.
@@ -96,23 +100,20 @@ class ControlPlaneConfigured:
 
     @property
     def _flags(self) -> set[str]:
-        flags = self.kubeadm.environment.kubernetes.controller_manager
-        return {f"{name}={value}" for name, value in flags.items()}
+        return _format_flags(create_controller_flags(self.kubeadm.environment))
 
     @property
     def _former_flags(self) -> set[str]:
-        """Flags that the last build recorded, and that are no longer declared."""
-        declared = self.kubeadm.environment.kubernetes.controller_manager
-        return {flag for flag in self.recorded("controller manager") if flag.partition("=")[0] not in declared}
+        """Flags that are no longer wanted: those that the last build recorded, and that of a former endpoint."""
+        environment = self.kubeadm.environment
+        servers = map(create_server_flag, environment.with_role(Role.CONTROL_PLANE))
+        former = {*self.recorded("controller manager"), *_format_flags(*servers)}
+        wanted = create_controller_flags(environment)
+        return {flag for flag in former if flag.partition("=")[0] not in wanted}
 
     def _settings(self) -> Mapping[Machine, NodeSettings]:
-        """The settings of nodes that have joined, control planes first; others get theirs when they join.
-
-        Empty if the file declares neither a virtual address nor flags, and did not before.
-        """
-        kubernetes = self.kubeadm.environment.kubernetes
-        needed = kubernetes.virtual_address or kubernetes.controller_manager or self._former_flags
-        if not self.cluster.exists() or not needed:
+        """The settings of nodes that have joined, control planes first; others get theirs when they join."""
+        if not self.cluster.exists():
             return {}
         nodes = [
             machine

@@ -43,13 +43,29 @@ def select_newer_tags(declared: Iterable[tuple[str, str]], images: str) -> dict[
     return {name: tag for name, tag in declared if parse_version(tag) > parse_version(own.get(name, ""))}
 
 
+def create_server_flag(machine: Machine) -> dict[str, str]:
+    """The flag that lets a controller manager use the API server on `machine`."""
+    return {"master": f"https://{machine.name}:6443"}
+
+
+def create_controller_flags(environment: Environment) -> dict[str, str]:
+    """The flags of kube-controller-manager, besides kubeadm's own.
+
+    If the endpoint is one node, all heartbeats stop with its API server. A controller manager that used another API
+    server, as kubeadm configures it, would then take all replicas out of their Services.
+    """
+    kubernetes = environment.kubernetes
+    server = {} if kubernetes.virtual_address else create_server_flag(environment.first_control_plane)
+    return server | kubernetes.controller_manager
+
+
 def cluster_documents(environment: Environment, version: str, images: str = "") -> list[dict[str, Any]]:
     """The ClusterConfiguration and the KubeletConfiguration: as in the design document, plus the Pod subnet.
 
     `images` is kubeadm's list of images for `version`.
     """
     kubernetes = environment.kubernetes
-    flags: Any = dict(kubernetes.controller_manager)
+    flags: Any = create_controller_flags(environment)
     if api_version(environment).endswith("v1beta4"):
         flags = [{"name": name, "value": value} for name, value in flags.items()]
     tags = {name: {"imageTag": tag} for name, tag in select_newer_tags(kubernetes.image_tags.items(), images).items()}

@@ -97,7 +97,7 @@ class KubernetesUpgraded:
     @property
     def _first(self) -> Machine:
         """The node that runs `kubeadm upgrade apply`."""
-        return self._environment.with_role(Role.CONTROL_PLANE)[0]
+        return self._environment.first_control_plane
 
     def _choose_release(self) -> str:
         """The patch release for all nodes: that of the first node's kubeadm, which gets the newest one once."""

@@ -28,11 +28,15 @@ def list_minors(nodes: Mapping[Machine, Contents]) -> list[str]:
 
 
 def list_behind(environment: Environment, nodes: Mapping[Machine, Contents], part: str) -> list[Machine]:
-    """The nodes on which `part` is older than declared, or half upgraded; control-plane nodes come first."""
-    key = VERSION_KEYS[part]
+    """The nodes on which `part` is older than declared, or half upgraded; control-plane nodes come first.
+
+    The endpoint leads them: a controller manager must not be newer than the API server that it uses.
+    """
+    key, first = VERSION_KEYS[part], environment.first_control_plane
+    others = (machine for machine in environment.with_role(Role.CONTROL_PLANE) if machine != first)
     return [
         machine
-        for machine in (*environment.with_role(Role.CONTROL_PLANE), *environment.with_role(Role.WORKER))
+        for machine in (first, *others, *environment.with_role(Role.WORKER))
         if (disk := nodes.get(machine))
         and disk.first("endpoint")
         and (disk.first(key) not in ("", environment.kubernetes.version) or part in disk.all("upgrading"))

@@ -108,9 +108,7 @@ def use_one_data_node(raw: Raw) -> None:
 
 
 def remove_single_points_of_failure(raw: Raw) -> None:
-    changed = merge_settings(raw, tomllib.loads((FOLDER / "parts/redundancy.toml").read_text()))
-    del changed["kubernetes"]["controller_manager"]  # this target has no controller manager
-    raw.update(changed)
+    raw.update(merge_settings(raw, tomllib.loads((FOLDER / "parts/redundancy.toml").read_text())))
 
 
 EDITS: dict[str, Callable[[Raw], None]] = {
@@ -243,6 +241,31 @@ def test_target_becomes_redundant_without_an_outage() -> None:
     for vmid in (111, 210, 220, 250):
         target.guests[vmid].status = "stopped"
     assert target.seen() == content
+
+
+def list_controller_servers(target):
+    return [target.guests[vmid].disk.controller_flags.get("master") for vmid in target.clusters[0].members]
+
+
+@pytest.mark.parametrize("endpoint", ["srvk8s-master01", "srvk8s-master02"])
+def test_controller_managers_use_the_api_server_that_gets_the_heartbeats(endpoint):
+    target, raw = MemoryTarget(), copy.deepcopy(RAW)
+    set_value(raw, "kubernetes.control_plane_endpoint", endpoint)
+    build(target, parse_environment(raw, FILE))
+    assert list_controller_servers(target) == [f"https://{endpoint}:6443"] * 2
+    remove_single_points_of_failure(raw)
+    build(target, parse_environment(raw, FILE))
+    assert list_controller_servers(target) == [None] * 3
+
+
+def test_controller_managers_of_a_released_target_move_to_the_endpoint():
+    target = build_live_target()[0].copy()
+    for holder in (target.clusters[0], *(guest.disk for guest in target.guests.values())):
+        holder.controller_flags = {}
+    assert build(target, load_edited(), ask=refuse) == [
+        f"set master=https://srvk8s-master01:6443 of kube-controller-manager on srvk8s-master0{n}" for n in (1, 2)
+    ]
+    assert target == build_live_target()[0]
 
 
 @pytest.mark.parametrize("address", ["172.31.0.118", None])

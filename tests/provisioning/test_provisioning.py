@@ -348,14 +348,14 @@ def test_kubeadm_configuration_has_declared_settings(environment: Environment) -
 @pytest.mark.parametrize(
     ("version", "api", "flags"),
     [
-        ("1.30", "kubeadm.k8s.io/v1beta3", {"node-monitor-period": "3s"}),
-        ("1.37", "kubeadm.k8s.io/v1beta4", [{"name": "node-monitor-period", "value": "3s"}]),
+        ("1.30", "kubeadm.k8s.io/v1beta3", {"master": "https://api:6443"}),
+        ("1.37", "kubeadm.k8s.io/v1beta4", [{"name": "master", "value": "https://api:6443"}]),
     ],
 )
 def test_kubeadm_of_each_release_accepts_its_configuration(
     environment: Environment, version: str, api: str, flags: object
 ) -> None:
-    changes = {"version": version, "controller_manager": {"node-monitor-period": "3s"}}
+    changes = {"version": version, "controller_manager": {"master": "https://api:6443"}}
     changed = environment.model_copy(update={"kubernetes": environment.kubernetes.model_copy(update=changes)})
     cluster, _ = cluster_documents(changed, f"v{version}.1")
     node = changed.machine("srvk8s-master02")
@@ -383,7 +383,9 @@ def test_flag_removed_from_file_is_removed_from_nodes(environment: Environment) 
     kubeadm.progress.return_value = Progress.FINISHED
     kubeadm.create_documents.return_value = [{}, {}, {}]
     endpoint = environment.kubernetes.control_plane_endpoint
-    kubeadm.shell.check.return_value = f"endpoint {endpoint}\nflag leader-elect=true\nflag node-monitor-period=2s\n"
+    kubeadm.shell.check.return_value = (
+        f"endpoint {endpoint}\nflag leader-elect=true\nflag node-monitor-period=2s\nflag master=https://{endpoint}:6443"
+    )
     action = ControlPlaneConfigured(kubeadm, mock.Mock(), lambda _: ["node-monitor-period=2s"])
     nodes = environment.with_role(Role.CONTROL_PLANE)
     assert action.pending() == [

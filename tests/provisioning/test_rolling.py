@@ -107,6 +107,14 @@ def test_backup_comes_first_then_the_control_plane_then_each_kubelet():
     assert followers == [machine.name for machine in (MASTERS[1], *WORKERS)]
 
 
+def test_upgrade_begins_with_the_api_server_that_all_controller_managers_use():
+    kubernetes = SUPPORTED.kubernetes.model_copy(update={"version": "1.37", "control_plane_endpoint": MASTERS[1].name})
+    target = Target(SUPPORTED.model_copy(update={"kubernetes": kubernetes}), create_disks())
+    KubernetesUpgraded(target.rollout).apply()
+    assert target.events[1:4] == ["control-plane upgrade master02", "whole", "control-plane upgrade master01"]
+    assert [name for name, script in target.scripts if "upgrade apply" in script] == [MASTERS[1].name]
+
+
 def test_settings_that_kubeadm_overwrites_are_back_before_the_first_drain():
     target = Target(declare("1.37"), create_disks())
     setting = SimpleNamespace(pending=lambda: ["restart kube-proxy"], apply=lambda: target.events.append("set"))

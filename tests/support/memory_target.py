@@ -119,6 +119,7 @@ class Disk:
     cluster: int | None = None
     etcd_address: str = ""
     endpoint: str = ""
+    controller_flags: dict[str, str] = field(default_factory=dict)
     certificate_names: set[str] = field(default_factory=set)
     accounts: dict[str, list[str]] = field(default_factory=dict)
     grants: dict[str, str] = field(default_factory=dict)
@@ -194,6 +195,7 @@ class KubeCluster:
     number: int
     endpoint: str
     subnets: tuple[str, str]
+    controller_flags: dict[str, str]  # for nodes that join
     members: set[int] = field(default_factory=set)
     nodes: set[str] = field(default_factory=set)
     cordoned: set[str] = field(default_factory=set)
@@ -579,6 +581,12 @@ class SavedSite:
         return sorted(self.posts)
 
 
+def parse_controller_flags(documents: str) -> dict[str, str]:
+    """Return the controller manager's flags in kubeadm's configuration."""
+    cluster = next(document for document in yaml.safe_load_all(documents) if document["kind"] == "ClusterConfiguration")
+    return cluster.get("controllerManager", {}).get("extraArgs", {})
+
+
 @dataclass
 class Commands:
     """Runs the commands of a build on one machine."""
@@ -626,8 +634,10 @@ class Commands:
             "kubeadm version": lambda *_: "v1.30.4",
             "kubeadm token create": lambda *_: "abc.def",
             "openssl x509": lambda *_: "0" * 64,
+            "kubeadm init phase control-plane": self.set_controller_flags,
+            "kubeadm init phase upload-config kubeadm": self.record_controller_flags,
             "kubeadm init phase": lambda *_: "",
-            "sed -n 's|^ *server": lambda *_: f"endpoint {self.guest.disk.endpoint}",
+            "sed -n 's|^ *server": self.read_settings,
             "kubeadm token delete": lambda *_: "",
             "kubeadm init": self.create_cluster,
             "kubeadm join": self.join_cluster,
@@ -724,7 +734,7 @@ class Commands:
         networking = configuration["networking"]
         endpoint = configuration["controlPlaneEndpoint"].partition(":")[0]
         subnets = (networking["podSubnet"], networking["serviceSubnet"])
-        cluster = KubeCluster(len(self.target.clusters), endpoint, subnets)
+        cluster = KubeCluster(len(self.target.clusters), endpoint, subnets, parse_controller_flags(stdin))
         self.target.clusters.append(cluster)
         self._add_machine(cluster, endpoint, documents["InitConfiguration"]["localAPIEndpoint"]["advertiseAddress"])
 
@@ -738,6 +748,17 @@ class Commands:
         address = document.get("controlPlane", {}).get("localAPIEndpoint", {}).get("advertiseAddress")
         self._add_machine(cluster, name, address)
         return ""
+
+    def read_settings(self, *_: str) -> str:
+        disk = self.guest.disk
+        flags = (f"flag {name}={value}" for name, value in disk.controller_flags.items())
+        return "\n".join((f"endpoint {disk.endpoint}", *flags))
+
+    def set_controller_flags(self, _: str, stdin: str) -> None:
+        self.guest.disk.controller_flags = parse_controller_flags(stdin)
+
+    def record_controller_flags(self, _: str, stdin: str) -> None:
+        self.target.get_cluster(self.guest).controller_flags = parse_controller_flags(stdin)
 
     def renew_certificate(self, _: str, stdin: str) -> None:
         """Add the endpoint to the names in the API server's certificate."""
@@ -768,7 +789,7 @@ class Commands:
         disk.cluster, self.guest.kubelet_works = cluster.number, True
         cluster.nodes.add(self.guest.name)
         if etcd_address:
-            disk.etcd_address = etcd_address
+            disk.etcd_address, disk.controller_flags = etcd_address, cluster.controller_flags
             cluster.members.add(self.guest.vmid)
 
     def run_root_sql(self, _: str, sql: str) -> str | CommandResult:
