@@ -4,7 +4,6 @@ import re
 from collections.abc import Iterator, Mapping
 
 from environments.model import Environment, Machine
-from environments.roles import Role
 from provisioning.target.survey import Contents
 
 GUIDE = "docs/versions.md"
@@ -33,10 +32,9 @@ def list_behind(environment: Environment, nodes: Mapping[Machine, Contents], par
     The endpoint leads them: a controller manager must not be newer than the API server that it uses.
     """
     key, first = VERSION_KEYS[part], environment.first_control_plane
-    others = (machine for machine in environment.with_role(Role.CONTROL_PLANE) if machine != first)
     return [
         machine
-        for machine in (first, *others, *environment.with_role(Role.WORKER))
+        for machine in sorted(environment.cluster_machines, key=lambda node: node != first)
         if (disk := nodes.get(machine))
         and disk.first("endpoint")
         and (disk.first(key) not in ("", environment.kubernetes.version) or part in disk.all("upgrading"))

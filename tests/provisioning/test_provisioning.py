@@ -348,14 +348,18 @@ def test_kubeadm_configuration_has_declared_settings(environment: Environment) -
 @pytest.mark.parametrize(
     ("version", "api", "flags"),
     [
-        ("1.30", "kubeadm.k8s.io/v1beta3", {"master": "https://api:6443"}),
-        ("1.37", "kubeadm.k8s.io/v1beta4", [{"name": "master", "value": "https://api:6443"}]),
+        ("1.30", "kubeadm.k8s.io/v1beta3", {"master": "https://api:6443", "node-monitor-period": "3s"}),
+        (
+            "1.37",
+            "kubeadm.k8s.io/v1beta4",
+            [{"name": "master", "value": "https://api:6443"}, {"name": "node-monitor-period", "value": "3s"}],
+        ),
     ],
 )
 def test_kubeadm_of_each_release_accepts_its_configuration(
     environment: Environment, version: str, api: str, flags: object
 ) -> None:
-    changes = {"version": version, "controller_manager": {"master": "https://api:6443"}}
+    changes = {"version": version, "controller_manager": {"master": "https://api:6443", "node-monitor-period": "3s"}}
     changed = environment.model_copy(update={"kubernetes": environment.kubernetes.model_copy(update=changes)})
     cluster, _ = cluster_documents(changed, f"v{version}.1")
     node = changed.machine("srvk8s-master02")

@@ -581,10 +581,12 @@ class SavedSite:
         return sorted(self.posts)
 
 
+def parse_cluster_configuration(documents: str) -> dict[str, Any]:
+    return next(document for document in yaml.safe_load_all(documents) if document["kind"] == "ClusterConfiguration")
+
+
 def parse_controller_flags(documents: str) -> dict[str, str]:
-    """Return the controller manager's flags in kubeadm's configuration."""
-    cluster = next(document for document in yaml.safe_load_all(documents) if document["kind"] == "ClusterConfiguration")
-    return cluster.get("controllerManager", {}).get("extraArgs", {})
+    return parse_cluster_configuration(documents).get("controllerManager", {}).get("extraArgs", {})
 
 
 @dataclass
@@ -762,9 +764,7 @@ class Commands:
 
     def renew_certificate(self, _: str, stdin: str) -> None:
         """Add the endpoint to the names in the API server's certificate."""
-        configuration = next(
-            document for document in yaml.safe_load_all(stdin) if document["kind"] == "ClusterConfiguration"
-        )
+        configuration = parse_cluster_configuration(stdin)
         self.guest.disk.certificate_names.add(configuration["controlPlaneEndpoint"].partition(":")[0])
 
     def change_endpoint(self, script: str, _: str) -> None:
