@@ -67,7 +67,8 @@ def _read_flags(cluster: Cluster, machine: Machine) -> Settings:
     )
     for container in (pod.spec.containers[0] for pod in pods.items):
         for name, _, value in (flag.partition("=") for flag in (container.command or [])[1:]):
-            yield f"{container.name} {name}", re.sub(rf"(^|//)({own})(?=$|:)", r"\1NODE", value)
+            is_shared = name == "--master"  # the cluster's endpoint, which may be this node
+            yield f"{container.name} {name}", value if is_shared else re.sub(rf"(^|//)({own})(?=$|:)", r"\1NODE", value)
 
 
 def compare_peers(settings: Mapping[str, Mapping[str, str]]) -> dict[str, list[str]]:

@@ -59,3 +59,15 @@ def test_flags_and_timers_of_control_plane_nodes_are_compared_without_their_own_
         settings[machine.name] = dict(peers.read_settings(target, cluster, machine))
     found = [[line.partition(" as on")[0] for line in lines] for lines in peers.compare_peers(settings).values()]
     assert found == [[], [], ["expected etcd --election-timeout = 1", "expected keepalived fall = 1"]]
+
+
+@pytest.mark.parametrize(("second", "differences"), [("srvk8s-master01", 0), ("srvk8s-master02", 1)])
+def test_controller_managers_must_name_the_same_endpoint(monkeypatch, second, differences):
+    environment, settings = load_environment(find_environment("lab")), {}
+    monkeypatch.setattr(peers, "read_kubelet_configuration", lambda *_: {})
+    target = Mock(environment=environment, **{"database.nodes": ()})
+    for machine, host in zip(environment.with_role(Role.CONTROL_PLANE), ("srvk8s-master01", second), strict=True):
+        container = SimpleNamespace(name="kube-controller-manager", command=["", f"--master=https://{host}:6443"])
+        cluster = Mock(**{"core.list_namespaced_pod.return_value.items": [Mock(**{"spec.containers": [container]})]})
+        settings[machine.name] = dict(peers.read_settings(target, cluster, machine))
+    assert [len(lines) for lines in peers.compare_peers(settings).values()] == [0, differences]
