@@ -13,10 +13,10 @@ from provisioning.target import manual
 
 CONNECT_TIMEOUT_S = 4  # with the start of bash on a busy node, and two repeated packets
 RULES_MAX = 3  # that are quoted of each node
-# Rules that drop packets, without those of Kubernetes, its network plugin and the page cache.
+# Rules that drop packets, without those of Kubernetes, its network plugin and a build.
 FILTERS = r"""
 nft list ruleset 2> /dev/null | awk '/^table/ {table = $3} /^\tchain/ {chain = $2}
-    /drop|reject/ && chain !~ /^(KUBE|FLANNEL|CNI)/ && table != "haproof_page_cache" {
+    /drop|reject/ && chain !~ /^(KUBE|FLANNEL|CNI)/ && table !~ /^haproof_(page_cache|speaker)$/ {
         print "rule table " table ", chain " chain ":", $0}'
 iptables-legacy-save -t filter 2> /dev/null | grep -E 'DROP|REJECT' | grep -vE 'KUBE|FLANNEL|CNI' | sed 's/^/rule /'
 ip -brief link show flannel.1 2>&1 | grep -v ',UP' | sed 's/^/rule /'

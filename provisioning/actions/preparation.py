@@ -147,6 +147,7 @@ class NodesPrepared:
             registry_mirror=str(kubernetes.registry_mirror) if kubernetes.registry_mirror else None,
             removes_mirror=not kubernetes.registry_mirror and bool(self.survey.recorded("registry mirror")),
             sysctls=dict(kubernetes.sysctls),
+            pool=str(self.environment.metallb.range),
         )
 
     @cached_property
@@ -258,7 +259,8 @@ def create_node_job(
     """The part of the job for `machine`; `disks` has the key of each data disk by its directory."""
     hosts = {other.name: str(environment.address_from(machine, other)) for other in environment.machines}
     address = str(environment.address(machine))
-    return NodeJob(name=machine.name, address=address, role=machine.role, hosts=hosts, disks=dict(disks))
+    own = tuple(map(str, machine.addresses.values()))
+    return NodeJob(name=machine.name, address=address, role=machine.role, hosts=hosts, disks=dict(disks), addresses=own)
 
 
 def virtual_address_jobs(

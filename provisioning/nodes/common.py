@@ -22,6 +22,7 @@ from provisioning.nodes.texts import (
 RETRIES = {"_retries": 6, "_retry_delay": 10}
 # Their packages restart them, which empties a page cache or moves an address. `haproof update` does that in turn.
 ATTENDED = 'Unattended-Upgrade::Package-Blacklist { "varnish$"; "libvarnishapi"; "keepalived$"; };\n'
+REREAD = "/run/haproof-{}-reread"  # touched after each reload of a unit
 
 
 def prepare(node: NodeJob) -> None:
@@ -85,6 +86,14 @@ def write_unit_file(name: str, path: str, text: str, *, unit: str) -> Any:
     interrupted = host.get_fact(facts.UnitOutdated, unit=unit)
     systemd.daemon_reload(name="reload systemd units", **run_after(written, interrupted=interrupted))
     return written
+
+
+def reload_after(written: object, name: str, unit: str, path: str) -> None:
+    """Reload a unit after its configuration at `path` was `written`."""
+    reread = REREAD.format(unit)
+    interrupted = host.get_fact(facts.StartedBefore, unit=unit, path=path, reread=reread)
+    reload = f"systemctl reload {unit} && touch {reread}"
+    server.shell(name=name, commands=[reload], **run_after(written, interrupted=interrupted))
 
 
 def finish_installations() -> None:

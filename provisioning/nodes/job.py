@@ -10,6 +10,7 @@ SYSCTLS = {
     "net.bridge.bridge-nf-call-ip6tables": 1,
     "net.ipv4.ip_forward": 1,
 }
+SPEAKER_PORT = 7946  # at which MetalLB's speakers talk to each other
 SITE_OWNER = "www-data"  # of the site's files
 
 
@@ -23,6 +24,7 @@ class NodeJob(JobPart):
     """A machine to prepare; `hosts` has the addresses at which it reaches all machines, by name.
 
     `disks` has the key of the disk in the VM's configuration for each directory with a disk of its own.
+    `addresses` are those of all its network cards.
     """
 
     name: str
@@ -30,6 +32,7 @@ class NodeJob(JobPart):
     role: Role
     hosts: dict[str, str]
     disks: dict[str, str] = {}
+    addresses: tuple[str, ...] = ()
 
 
 class AptSourceJob(JobPart):
@@ -53,6 +56,7 @@ class KubernetesJob(JobPart):
     """Settings for Kubernetes nodes; `removes_mirror`: the last build set a mirror, and the file has none now.
 
     Without `containerd`, nodes get Debian's. `cni_registry` has the images of the Pod network.
+    `pool` is MetalLB's range of addresses, as `FIRST-LAST`.
     """
 
     source: AptSourceJob
@@ -61,6 +65,7 @@ class KubernetesJob(JobPart):
     sysctls: dict[str, int]
     containerd: ContainerdJob | None = None
     cni_registry: str = "docker.io"
+    pool: str = ""
 
 
 class NdbMember(JobPart):

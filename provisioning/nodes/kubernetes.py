@@ -4,7 +4,7 @@ from pyinfra import host
 from pyinfra.operations import files, server, systemd
 
 from environments.roles import Role
-from provisioning.nodes import facts, helm
+from provisioning.nodes import facts, helm, speaker
 from provisioning.nodes.common import add_source, install_packages, run_after, write_file, write_unit_file
 from provisioning.nodes.job import SYSCTLS, Job, KubernetesJob, NodeJob
 from provisioning.nodes.packages import CONTAINERD_PACKAGE, KUBERNETES_PACKAGES, KUBERNETES_TOOLS, REGISTRIES
@@ -23,6 +23,7 @@ def prepare(job: Job, node: NodeJob) -> None:
     kernel(job.kubernetes)
     container_runtime(job.kubernetes)
     kubernetes_packages(job.kubernetes)
+    speaker.prepare(job.kubernetes, node)
     if node.role is Role.CONTROL_PLANE:
         certificates()
     helm.prepare(job, node)

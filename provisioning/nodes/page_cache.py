@@ -11,13 +11,13 @@ from environments.roles import Role
 from provisioning.clients.systemd import started_before
 from provisioning.edge import connector
 from provisioning.nodes import facts
-from provisioning.nodes.common import install_packages, run_after, write_file, write_unit_file
+from provisioning.nodes.common import REREAD as REREAD  # noqa: PLC0414 - its former place
+from provisioning.nodes.common import install_packages, reload_after, run_after, write_file, write_unit_file
 from provisioning.nodes.job import Job, NodeJob, PageCacheJob
 from provisioning.nodes.texts import render, render_vcl
 from provisioning.page_cache import crawler, layout
 
 FIRST_FILL_S = 15  # the longest time for which a cache that has started keeps its connector waiting
-REREAD = "/run/haproof-{}-reread"  # touched after each reload of a unit
 
 
 def prepare(job: Job, node: NodeJob) -> None:
@@ -114,11 +114,3 @@ def install_crawler(cache: PageCacheJob) -> None:
     timer = f"{layout.CRAWLER_UNIT}.timer"
     write_unit_file("write the crawler's timer", layout.CRAWLER_TIMER_FILE, render(f"{timer}.j2"), unit=timer)
     systemd.service(name="start the crawler's timer", service=timer, running=True)
-
-
-def reload_after(written: object, name: str, unit: str, path: str) -> None:
-    """Reload a unit after its configuration at `path` was `written`; a cache keeps its pages."""
-    reread = REREAD.format(unit)
-    interrupted = host.get_fact(facts.StartedBefore, unit=unit, path=path, reread=reread)
-    reload = f"systemctl reload {unit} && touch {reread}"
-    server.shell(name=name, commands=[reload], **run_after(written, interrupted=interrupted))

@@ -9,6 +9,7 @@ from pytest_bdd import then
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.machines import in_parallel
+from provisioning.nodes.job import SPEAKER_PORT
 from provisioning.page_cache.layout import NODE_PORT
 from provisioning.session import Session
 from steps.assertions import assert_no_failures
@@ -19,7 +20,7 @@ NEEDED = (
     (NODES, Role.CONTROL_PLANE, 6443, "the Kubernetes API"),
     ((Role.CONTROL_PLANE,), Role.CONTROL_PLANE, 2380, "etcd"),
     *(((Role.CONTROL_PLANE,), role, 10250, "kubelet") for role in NODES),
-    ((Role.WORKER,), Role.WORKER, 7946, "MetalLB's speaker"),
+    ((Role.WORKER,), Role.WORKER, SPEAKER_PORT, "MetalLB's speaker"),
     ((Role.WORKER,), Role.NDB_SQL, 3306, "MySQL"),
     ((Role.WORKER,), Role.NFS, 2049, "NFS"),
     ((*NDB_CLIENTS, Role.NDB_MANAGEMENT), Role.NDB_MANAGEMENT, 1186, "NDB's management server"),

@@ -25,7 +25,20 @@ from provisioning.actions.preparation import (
     virtual_address_jobs,
 )
 from provisioning.edge.connector import UNIT
-from provisioning.nodes import common, facts, helm, keepalived, kubernetes, ndb, nfs, page_cache, roles, texts, tunnel
+from provisioning.nodes import (
+    common,
+    facts,
+    helm,
+    keepalived,
+    kubernetes,
+    ndb,
+    nfs,
+    page_cache,
+    roles,
+    speaker,
+    texts,
+    tunnel,
+)
 from provisioning.nodes.job import (
     AptSourceJob,
     HelmJob,
@@ -52,7 +65,7 @@ def job(environment: Environment) -> Job:
         user="debian",
         key="/key",
         known_hosts="/known_hosts",
-        kubernetes=KubernetesJob(source=SOURCE, registry_mirror=None, sysctls={}),
+        kubernetes=KubernetesJob(source=SOURCE, registry_mirror=None, sysctls={}, pool=str(environment.metallb.range)),
         ndb=NdbJob(
             source=SOURCE,
             parameters={},
@@ -192,7 +205,7 @@ class FakeHost:
         """Plan the operations of `prepare`."""
         names = ("daemon_reload", "directory", "file", "link", "packages", "put", "service", "shell", "sysctl", "user")
         operations = mock.Mock(**dict.fromkeys(names, self.operation))
-        for module in (common, helm, keepalived, kubernetes, ndb, nfs, page_cache, tunnel):
+        for module in (common, helm, keepalived, kubernetes, ndb, nfs, page_cache, speaker, tunnel):
             for name in ("host", "systemd", "server", "files", "apt"):
                 if hasattr(module, name):
                     monkeypatch.setattr(module, name, self if name == "host" else operations)
@@ -200,6 +213,7 @@ class FakeHost:
 
 
 FOLLOW_UPS = [
+    (Role.WORKER, {"StartedBefore": True}, "reload the speaker's ARP filter", "write the speaker's ARP filter"),
     (Role.WORKER, {"StartedBefore": True}, "restart containerd", "write containerd's configuration"),
     (Role.NFS, {"StartedBefore": True}, "reload exports of nfs-ganesha", "write exports of nfs-ganesha"),
     (Role.NFS, {"KernelServesNfs": True, "Exported": {}}, "reload exports", "write exports"),

@@ -1,0 +1,58 @@
+"""The ARP filter of MetalLB's speaker, in the kernel of a network namespace."""
+
+import json
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from provisioning.nodes.job import SPEAKER_PORT
+from provisioning.nodes.speaker import TABLE
+from provisioning.nodes.texts import render
+from tests.suites.process import ONLY_LOOPBACK
+
+SPEAKER = """
+import json, socket, subprocess, sys, time
+
+subprocess.run(["nft", "--file", "-"], check=True)
+card, peers = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM), socket.socket(type=socket.SOCK_DGRAM)
+peers.bind(("127.0.0.1", 7946))
+
+def passes(sender="192.0.2.100", target="192.0.2.100"):
+    addresses = bytes(6) + socket.inet_aton(sender) + bytes(6) + socket.inet_aton(target)
+    try:
+        return bool(card.sendto(bytes.fromhex("0001080006040002") + addresses, ("lo", 0x806, 0, 0, bytes(6))))
+    except OSError:
+        return False
+
+def passes_after_gossip():
+    peers.sendto(b"ping", peers.getsockname())
+    return passes()
+
+json.dump({
+    "alone": passes(),
+    "reply to a client": passes(target="192.0.2.7"),
+    "address of keepalived": passes("192.0.2.10", "192.0.2.10"),
+    "joining": passes_after_gossip(),
+    "joined": any(time.sleep(0.1) or passes_after_gossip() for _ in range(40)),
+    "restarted": time.sleep(2) or passes(),
+}, sys.stdout)
+"""
+
+
+@pytest.mark.parametrize("pool", ["192.0.2.100-192.0.2.110", "192.0.2.100-192.0.2.100"])
+def test_speaker_announces_only_when_it_has_found_its_peers(pool):
+    hook = "add table netdev t; add chain netdev t c { type filter hook egress device lo priority 0; }"
+    if not shutil.which("nft") or subprocess.run([*ONLY_LOOPBACK, "nft", hook], check=False).returncode:
+        pytest.skip("needs root, nftables and Linux 5.16")
+    rules = render("speaker.nft.j2", table=TABLE, interfaces=["lo"], port=SPEAKER_PORT, pool=pool)
+    output = subprocess.check_output([*ONLY_LOOPBACK, sys.executable, "-c", SPEAKER], input=rules, text=True)
+    assert json.loads(output) == {
+        "alone": False,
+        "reply to a client": True,
+        "address of keepalived": True,
+        "joining": False,
+        "joined": True,
+        "restarted": False,
+    }
