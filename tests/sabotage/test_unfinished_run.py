@@ -49,19 +49,27 @@ def test_results_are_stored_for_the_same_code_only(tmp_path: Path, checkout: Pat
     assert PassedTests(checkout, file).results == {}
 
 
-def test_next_run_repeats_only_tests_that_did_not_pass(tmp_path: Path, checkout: Path) -> None:
-    def run() -> str:
-        variables = {**os.environ, "PYTHONPATH": str(ROOT), "XDG_CACHE_HOME": str(tmp_path), "PYTEST_ADDOPTS": ""}
-        arguments = ["-m", "pytest", "-p", "no:cacheprovider", "-p", "tests.support.unfinished_run", "test_it.py"]
-        return subprocess.run(
-            [sys.executable, *arguments], cwd=checkout, env=variables, capture_output=True, text=True, check=False
-        ).stdout
+def run_pytest(checkout: Path) -> str:
+    variables = {**os.environ, "PYTHONPATH": str(ROOT), "XDG_CACHE_HOME": str(checkout.parent), "PYTEST_ADDOPTS": ""}
+    arguments = ["-m", "pytest", "-p", "no:cacheprovider", "-p", "tests.support.unfinished_run", "test_it.py"]
+    return subprocess.run(
+        [sys.executable, *arguments], cwd=checkout, env=variables, capture_output=True, text=True, check=False
+    ).stdout
 
-    assert "1 failed, 1 passed" in run()
+
+def test_acceptance_scenarios_run_in_every_attempt(checkout: Path) -> None:
+    (checkout / "test_it.py").write_text(f"{TESTS}import pytest\n@pytest.mark.acceptance\ndef test_check(): pass\n")
+    commit(checkout)
+    assert "1 failed, 2 passed" in run_pytest(checkout)
+    assert "1 failed, 1 passed, 1 deselected" in run_pytest(checkout)
+
+
+def test_next_run_repeats_only_tests_that_did_not_pass(checkout: Path) -> None:
+    assert "1 failed, 1 passed" in run_pytest(checkout)
     (checkout / "broken.txt").touch()  # the test that passed would fail now, but does not run again
-    assert "1 failed, 1 deselected" in run()
+    assert "1 failed, 1 deselected" in run_pytest(checkout)
     (checkout / "repaired.txt").touch()
-    output = run()
+    output = run_pytest(checkout)
     assert "1 passed, 1 deselected" in output
     assert "1 tests passed in an earlier run of this code and were not repeated" in output
-    assert "1 failed, 1 passed" in run(), "after a run without failures, all tests run again"
+    assert "1 failed, 1 passed" in run_pytest(checkout), "after a run without failures, all tests run again"

@@ -149,7 +149,13 @@ _PARTS = (
         before=(Step("python -m haproof build --env cluster"),),
     ),
     Part("ruler", 20, "measure outages of known length", (Step("python -m tests.benchmarks.ruler", own_network=True),)),
-    Part("drills", 100, "all drills on lab.toml", (Step(f"{CONTINUED} features -m drill --chaos lab --drills all"),)),
+    Part(
+        "drills",
+        100,
+        "all drills on lab.toml",
+        # Drills alone test no promise completely, and such a run is inconclusive.
+        (Step(f"{CONTINUED} features -m 'acceptance or drill' --chaos lab --drills all"),),
+    ),
     Part("sabotage", 220, "all mutations, in one matrix", (select_mutations("sabotage"),)),
     Part(
         "sabotage-checks",

@@ -2,6 +2,7 @@
 
 Usage: `python -m pytest -p tests.support.unfinished_run …`. After a run without failures, all tests run again. Changes
 of the documentation do not matter. The plugin stores no results while other changes are uncommitted.
+Acceptance scenarios run in every attempt: without them, its certificate would be inconclusive.
 """
 
 import hashlib
@@ -65,7 +66,8 @@ class UnfinishedRun:
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
         self._selected = [item.nodeid for item in items]
-        self.earlier = {name: self.passed.results[name] for name in self._selected if name in self.passed.results}
+        once = [item.nodeid for item in items if not item.get_closest_marker("acceptance")]
+        self.earlier = {name: self.passed.results[name] for name in once if name in self.passed.results}
         if self.earlier:
             config.hook.pytest_deselected(items=[item for item in items if item.nodeid in self.earlier])
             items[:] = [item for item in items if item.nodeid not in self.earlier]
