@@ -1,6 +1,8 @@
 """The ARP filter of MetalLB's speaker, in the kernel of a network namespace."""
 
 import json
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -8,7 +10,7 @@ import sys
 import pytest
 
 from provisioning.nodes.job import SPEAKER_PORT
-from provisioning.nodes.speaker import TABLE
+from provisioning.nodes.speaker import TABLE, UNIT
 from provisioning.nodes.texts import render
 from tests.suites.process import ONLY_LOOPBACK
 
@@ -41,11 +43,27 @@ json.dump({
 """
 
 
-@pytest.mark.parametrize("pool", ["192.0.2.100-192.0.2.110", "192.0.2.100-192.0.2.100"])
-def test_speaker_announces_only_when_it_has_found_its_peers(pool):
+@pytest.fixture(scope="module", autouse=True)
+def _egress_hook():
     hook = "add table netdev t; add chain netdev t c { type filter hook egress device lo priority 0; }"
     if not shutil.which("nft") or subprocess.run([*ONLY_LOOPBACK, "nft", hook], check=False).returncode:
         pytest.skip("needs root, nftables and Linux 5.16")
+
+
+@pytest.mark.parametrize("key", ["ExecStart", "ExecReload"])
+@pytest.mark.parametrize(
+    ("hook", "rules", "code"), [("egress", "add table netdev t", 0), ("egress", "wrong", 1), ("unknown", "wrong", 0)]
+)
+def test_unit_fails_on_refused_rules_unless_the_hook_is_unknown(key, hook, rules, code, tmp_path):
+    file = tmp_path / "rules.nft"
+    file.write_text(f"{rules}\n")
+    unit = render(f"{UNIT}.service.j2", rules=file, table=TABLE).replace("hook egress", f"hook {hook}")
+    command = shlex.split(re.search(f"^{key}=(.*)", unit, re.MULTILINE)[1])
+    assert subprocess.run([*ONLY_LOOPBACK, *command], check=False).returncode == code
+
+
+@pytest.mark.parametrize("pool", ["192.0.2.100-192.0.2.110", "192.0.2.100-192.0.2.100"])
+def test_speaker_announces_only_when_it_has_found_its_peers(pool):
     rules = render("speaker.nft.j2", table=TABLE, interfaces=["lo"], port=SPEAKER_PORT, pool=pool)
     output = subprocess.check_output([*ONLY_LOOPBACK, sys.executable, "-c", SPEAKER], input=rules, text=True)
     assert json.loads(output) == {
