@@ -191,9 +191,8 @@ _PARTS = (
         115,
         "interrupt builds at every action, and kill drills",
         (
-            Step(
-                "pytest tests/target/test_interruptions.py tests/target/test_site_faults.py tests/target/test_wounds.py"
-            ),
+            Step("pytest tests/target/test_interruptions.py"),
+            Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py"),
         ),
         before=(DELETE,),
     ),

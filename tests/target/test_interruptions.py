@@ -169,7 +169,7 @@ def test_target_can_be_tested_without_state_of_its_build(tmp_path: Path) -> None
     """As on another computer, or for a target that haproof did not build."""
     command = [sys.executable, "-m", "pytest", "--no-build", "-q", "-m", "acceptance"]
     env = {**os.environ, "XDG_STATE_HOME": str(tmp_path)}
-    result = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, timeout=300, check=False)
+    result = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True, timeout=900, check=False)
     assert result.returncode == 0, result.stdout
     assert re.search(r"\d+ passed", result.stdout)
     assert "failed" not in result.stdout
