@@ -51,6 +51,7 @@ from provisioning.page_cache.address import AddressAtCaches, AddressAtMetalLb, C
 from provisioning.page_cache.leftovers import CachesRemoved
 from provisioning.remote.needs import list_remote_errors
 from provisioning.target.edits import EditsChecked
+from provisioning.target.first_build import SiteBegun, SiteFinished
 from provisioning.target.preflight import HypervisorFit
 from provisioning.target.record import TargetRecorded
 from provisioning.target.state import State
@@ -149,6 +150,7 @@ def create_actions(
         SpeakersShareKey(cluster),
         ready,
         *((TunnelDetoured(account, cluster),) if account else ()),
+        SiteBegun(survey),
         *((SiteRestored(restore, database), LocalTablesListed(restore, database)) if restore else ()),
         *((FormsClosed(account),) if account else ()),
         *(
@@ -163,6 +165,7 @@ def create_actions(
         SiteInstalled(cluster, database, find_site_evidence=survey.find_site_evidence),
         SiteSettings(environment, database, cluster.exists, survey.recorded),
         SitePatched(cluster),
+        SiteFinished(survey),
         *((AccessDeclared(account, state), FormsOpened(account), TunnelDeclared(account)) if account else ()),
         *(() if environment.page_cache else (CachesRemoved(survey, cluster),)),
         *public,

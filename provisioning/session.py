@@ -116,7 +116,7 @@ class Session:
         if plan:
             return planned(reporter)
         steps = create()
-        consent = Consent(Survey(self.environment, self.hypervisor, self.shell).has_live_site, planned, ask)
+        consent = Consent(Survey(self.environment, self.hypervisor, self.shell).may_have_visitors, planned, ask)
         tracked = ProgressTracker(reporter, [step.name for step in steps], Durations(self.state.durations))
         with LINE.showing(tracked.status):
             return run_actions(steps, tracked, check=consent.check)

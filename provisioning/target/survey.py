@@ -22,6 +22,7 @@ from provisioning.page_cache.layout import RULES_UNIT_FILE
 RECORD = "/var/lib/haproof/target"
 # On the file server: the site that a build is `restoring` or has `restored` (see `backup.rebuild.RestoreRecord`).
 RESTORED = "/var/lib/haproof/restored"
+UNFINISHED = "/var/lib/haproof/site-unfinished"  # on the file server; see `target.first_build`
 # See `actions.rolling.outlive_runner` and `actions.upgrade.mark_while`.
 MAINTENANCE_LOCK, UPGRADING = "/run/haproof-maintenance", "/var/lib/haproof/upgrading"
 READ_TIMEOUT_S = 30
@@ -35,6 +36,7 @@ READ = rf"""
     cat {RECORD} {RESTORED} 2>/dev/null
     df --local --block-size=1M --output=source,size,target | sed -n "s|^\(/dev/[^ ]*\)  *|disk\t\1 |p" | sort -u
     test -e {RULES_UNIT_FILE} && row "page cache" yes
+    test -e {UNFINISHED} && row unfinished yes
     cd /etc/systemd/system
     for unit in ndb_mgmd ndbmtd mysql cloudflared; do test -e $unit.service && row unit $unit; done
     sed -n "s/.*--ndb-nodeid=\([0-9]*\).*/node id\t\1/p" ndb_mgmd.service ndbmtd.service 2>/dev/null
@@ -266,8 +268,17 @@ class Survey:
         """Whether there is or was a site; targets of earlier versions have no record, but a schema."""
         return bool(self.site) or any(disk.schemas for disk in self.contents_by_role(Role.NDB_SQL).values())
 
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether the first build is still setting up the site."""
+        return not self.site and any(disk.first("unfinished") for disk in self.contents_by_role(Role.NFS).values())
+
+    def may_have_visitors(self) -> bool:
+        """Whether there is a finished site, whose visitors a build can interrupt; raises Unreachable."""
+        return self.has_live_site() and not self.is_unfinished
+
     def has_live_site(self) -> bool:
-        """Whether there is a finished site, whose visitors a build can interrupt; raises Unreachable.
+        """Whether a site is installed; raises Unreachable.
 
         Targets of earlier versions have no record, but WordPress's tables.
         """

@@ -6,6 +6,7 @@ import tomllib
 from collections.abc import Callable
 from functools import cache
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 from hypothesis import given, settings
@@ -13,10 +14,11 @@ from hypothesis import strategies as st
 
 from environments.load import FOLDER, EnvironmentInvalid, find_environment, merge_settings, parse_environment
 from environments.model import Environment
-from provisioning.action import ActionFailed, BuildFailed, NoConsent
+from provisioning.action import ActionFailed, BuildFailed, Interruption, NoConsent
+from provisioning.actions.updates import SitePatched
 from provisioning.consent import Ask, accept, refuse
 from provisioning.target.survey import Survey, parse
-from tests.support.memory_target import BuildKilled, MemoryTarget, build
+from tests.support.memory_target import BuildKilled, MemoryTarget, SavedSite, build
 
 Raw = dict[str, Any]
 FILE = find_environment("lab")
@@ -482,6 +484,20 @@ def test_first_build_needs_no_consent(until: int | None) -> None:
     assert try_build(target, load_edited("a second management node"), ask=refuse) == "built", (
         "a second run changes nothing"
     )
+
+
+@pytest.mark.parametrize("restored", [None, SavedSite({"a post"}, {"an image"})], ids=["installed", "restored"])
+@pytest.mark.parametrize(
+    ("until", "asks"), [("site running", False), ("title and administrator", False), ("site finished", True)]
+)
+def test_interrupted_first_build_asks_to_patch_only_a_finished_site(restored, until, asks) -> None:
+    target, ask = MemoryTarget(), mock.Mock()
+    with pytest.raises(BuildKilled):
+        build(target, load_edited(), until=until, restored=restored)
+    step = Interruption("update WordPress", "a maintenance page shows")
+    with mock.patch.multiple(SitePatched, pending=lambda _: [step], apply=lambda _: None):
+        assert step in build(target, load_edited(), ask=ask, restored=restored)
+    assert ask.called == asks
 
 
 @settings(max_examples=1500)

@@ -157,6 +157,8 @@ def test_every_action_is_listed_with_the_scenario_that_checks_it(
         "package keys checked",
         "file compared with the target",
         "file compared with the disks",
+        "site begun",
+        "site finished",
         "target recorded",
     }
     assert {action for action, scenario in scenario_by_action.items() if scenario not in SCENARIOS} == without_scenario

@@ -128,6 +128,7 @@ class Disk:
     virtual_addresses: tuple[str, ...] = ()
     target_record: str = ""
     restored: str = ""
+    is_unfinished: bool = False
     staged_files: set[str] = field(default_factory=set)
     local_tables: set[str] = field(default_factory=set)  # of the SQL node: tables that are not in NDB
     # By directory: the disk that the machine mounts there at boot, and the volume that is mounted now.
@@ -612,6 +613,7 @@ class Commands:
             "journalctl": lambda *_: "",
             "cat > /var/lib/haproof/target.new": self.write_record,
             "cat > /var/lib/haproof/restored.new": self.write_restore_record,
+            "site-unfinished": self.mark_site,
             "copy files": self.stage_files,
             "-exec rm -rf": self.delete_files,
             "mv -t": self.move_files,
@@ -670,6 +672,8 @@ class Commands:
                 rows += [f"ndb\t[{section}]\nndb\tNodeId={m.node_id}\nndb\tHostName={m.address}" for m in members]
         if "mysql" in disk.units and self.target.store:
             rows += [f"schema\t{name}" for name in ("mysql", *self.target.store.schemas)]
+        if disk.is_unfinished:
+            rows.append("unfinished\tyes")
         if disk.export:
             rows.append(f"export\t{disk.export}")
         rows += ["upload\tone" for files in disk.directories.values() if files]
@@ -690,6 +694,9 @@ class Commands:
 
     def write_restore_record(self, _: str, text: str) -> None:
         self.guest.disk.restored = text
+
+    def mark_site(self, script: str, _: str) -> None:
+        self.guest.disk.is_unfinished = script.startswith("install")
 
     def stage_files(self, _: str, names: str) -> None:
         disk = self.guest.disk
@@ -1274,7 +1281,7 @@ def build(
 
     with patch_builds(target):
         hypervisor, shell = cast("Any", FakeHypervisor(target)), cast("Any", FakeShell(target, environment))
-        consent = Consent(Survey(environment, hypervisor, shell).has_live_site, plan_build, ask)
+        consent = Consent(Survey(environment, hypervisor, shell).may_have_visitors, plan_build, ask)
         actions = list_actions()
         if isinstance(until, str):
             until = [step.name for step in actions].index(until)
