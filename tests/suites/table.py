@@ -40,6 +40,8 @@ STOP, DELETE = Step("python -m lab down"), Step("python -m lab down --delete")
 CONTINUED = "python -m pytest -p tests.support.unfinished_run"
 ON_CACHED = "--env cached --chaos cached"
 BUILD_CACHED = Step("python -m haproof build --env cached")
+INTERRUPTIONS = Step("pytest -x tests/target/test_interruptions.py")
+REPAIRS = Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py")
 WITH_PLUGINS = {"HAPROOF_PLUGINS": "{PLUGINS}"}
 FOLDERS = {"SITE": "docs/import.md", "PLUGINS": "docs/plugins.md"}  # with the pages that describe them
 
@@ -186,16 +188,9 @@ _PARTS = (
         before=(DELETE,),
         after=(DELETE,),
     ),
-    Part(
-        "faults",
-        115,
-        "interrupt builds at every action, and kill drills",
-        (
-            Step("pytest tests/target/test_interruptions.py"),
-            Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py"),
-        ),
-        before=(DELETE,),
-    ),
+    Part("faults", 160, "interruptions and repairs, on one lab", (INTERRUPTIONS, REPAIRS), before=(DELETE,)),
+    Part("interruptions", 95, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
+    Part("repairs", 70, "repair a broken site, and heal killed drills", (REPAIRS,)),
     Part(
         "predictions",
         35,
@@ -279,7 +274,8 @@ SUITES = {
     "mutations": ("sabotage-checks",),
     "slow-mutations": ("sabotage-drills",),
     "false-alarms": ("quiet",),
-    "builds": ("faults",),
+    "builds": ("interruptions",),
+    "healing": ("repairs",),
     "releases": ("upgrades", "takeover"),
     "existing": ("predictions", "own-files", "home", "remedies"),
     "wordpress": ("plugins", "owner", "shop"),
