@@ -87,8 +87,10 @@ def site(say):
     site.install(list_plugins())
     site.run("permalinks", "/%postname%/")
     administrator = site.log_in(requests.Session())
-    for path in ("/wp-admin/options-permalink.php", *FIRST_PAGES):  # the first one writes .htaccess
+    for path in FIRST_PAGES:  # new plugins redirect these to their setup
         assert administrator.request("GET", path, timeout_s=TIMEOUT_S).status_code < 400, site.log[-2000:]
+    # This page writes .htaccess.
+    assert administrator.request("GET", "/wp-admin/options-permalink.php", timeout_s=TIMEOUT_S).status_code == 200
     return site
 
 
