@@ -1,7 +1,7 @@
 """Marks a site that the first build is still setting up: it has no visitors, so the build continues without consent.
 
 Without the mark, it would look like a live site of an earlier version, which also has tables and no record. The mark
-goes before the site is published, because people may use a site whose build has failed at a later action.
+is removed before the site is published, because people may use a site whose build has failed at a later action.
 """
 
 from collections.abc import Sequence
