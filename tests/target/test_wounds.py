@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from chaos.drills import DRILLS as CATALOGUE
+from chaos.faults.healer import HEAL_TIMEOUT_S
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import KINDS
 from chaos.record.ledger import PREFIX, TABLE_PREFIX
@@ -47,15 +48,19 @@ def target(lab_target: Session) -> Session:
 def test_killed_drill_leaves_no_fault(number: int, target: Session, tmp_path: Path) -> None:
     name, kill_after_s = DRILLS[number % len(DRILLS)], random.Random(number).uniform(5.0, KILL_AFTER_MAX_S)
     pending: list[PendingHeal] = []
+    healers: list[int] = []
     drill = start_drill(name, number, tmp_path)
     try:
         drill.wait(kill_after_s)
     except subprocess.TimeoutExpired:
+        healers = list_healers(drill.pid)
         os.kill(drill.pid, signal.SIGKILL)
         drill.wait()
         pending = Journal(target.state.journal_file).list_pending()
     assert drill.returncode in (-signal.SIGKILL, 0, 1), (tmp_path / OUTPUT_FILE).read_text()
     wait_until_healthy(target)
+    # The healer still has to delete the drill's data, for which it locks the target. Then it writes its report.
+    poll("the healer's exit", lambda: not any(map(is_healer, healers)), timeout_s=HEAL_TIMEOUT_S)
     report = run_heal().stdout
     assert [heal for heal in pending if f"healed: {heal.fault} of " not in report] == [], report
     wait_for_recorders(tmp_path)
@@ -114,20 +119,24 @@ def kill_drill_and_healer(drill: "subprocess.Popen[bytes]", target: Session) -> 
 
     try:
         poll("an active fault", has_fault, timeout_s=FAULT_TIMEOUT_S, interval_s=0.5)
-        for pid in list_healers(drill.pid):
-            os.kill(pid, signal.SIGKILL)
+        healers = list_healers(drill.pid)
+        assert len(healers) == 1, f"expected one healer, found {healers}"
+        os.kill(healers[0], signal.SIGKILL)
     finally:
         drill.kill()
         drill.wait()
 
 
 def list_healers(drill_pid: int) -> list[int]:
-    """Return the process IDs of a drill's healer, which must be exactly one."""
-    pids = [
-        pid for pid in list_children(drill_pid) if b"chaos.faults.healer" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    ]
-    assert len(pids) == 1, f"expected one healer, found {pids}"
-    return pids
+    return [pid for pid in list_children(drill_pid) if is_healer(pid)]
+
+
+def is_healer(pid: int) -> bool:
+    """Return False, too, for a healer that has exited."""
+    try:
+        return b"chaos.faults.healer" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    except (FileNotFoundError, ProcessLookupError):
+        return False
 
 
 def list_active_faults(target: Session) -> list[str]:
@@ -159,14 +168,22 @@ def wait_for_recorders(folder: Path) -> None:
     poll("the end of probes and workload", is_unchanged, timeout_s=30, interval_s=2)
 
 
+def count_drill_data(target: Session) -> dict[str, int]:
+    schema = target.environment.wordpress.database
+    return {
+        "tables": len(target.database.query(f"SHOW TABLES FROM {schema} LIKE '{TABLE_PREFIX}%'")),
+        "posts": len(target.database.query(f"SELECT ID FROM {schema}.wp_posts WHERE post_title LIKE '{PREFIX}%'")),
+    }
+
+
 @pytest.mark.faults
-def test_next_drill_deletes_data_of_killed_drills(target: Session) -> None:
-    """A drill deletes such data before it starts; so does the healer of a killed drill."""
+def test_next_drill_deletes_data_of_killed_drills(target: Session, tmp_path: Path) -> None:
+    """A drill undoes their faults and deletes their data before it starts."""
+    kill_drill_and_healer(start_drill("connector-power", 1, tmp_path), target)
+    wait_for_recorders(tmp_path)
+    assert 0 not in count_drill_data(target).values()
     command = [sys.executable, "-m", "chaos", "run", "replica-deleted", "--chaos", "lab", "--seed", "1"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
     assert result.returncode in (0, 1), result.stderr
-    schema = target.environment.wordpress.database
-    tables = target.database.query(f"SHOW TABLES FROM {schema} LIKE '{TABLE_PREFIX}%'")
-    posts = target.database.query(f"SELECT COUNT(*) FROM {schema}.wp_posts WHERE post_title LIKE '{PREFIX}%'")
-    assert tables == []
-    assert posts == [("0",)]
+    assert not Journal(target.state.journal_file).list_pending()
+    assert count_drill_data(target) == {"tables": 0, "posts": 0}
