@@ -1,13 +1,16 @@
 """Several hosts: their cluster, where the machines are now, and what Proxmox HA would do for them."""
 
+from contextlib import suppress
+
 from pytest_bdd import given, then
 
 from chaos.state import TargetState
+from common.poll import DeadlineExceeded, poll
 from common.verdict import NotApplicable
 from environments.model import Environment
 from environments.placement import list_new_weak_points, select_arbitrators, select_managed
 from provisioning.clients.proxmox import ProxmoxClient, locate_machines
-from provisioning.clients.proxmox_ha import STARTED, HaManager
+from provisioning.clients.proxmox_ha import QUEUED, STARTED, TRANSITIONAL, HaManager
 from provisioning.session import Session
 from provisioning.target.cluster_preflight import (
     check_cluster,
@@ -16,6 +19,8 @@ from provisioning.target.cluster_preflight import (
     check_spanning_networks,
 )
 from steps.assertions import assert_no_failures, failure_unless
+
+TRANSITION_TIMEOUT_S = 60
 
 
 @given("an environment with several hosts")
@@ -64,13 +69,23 @@ def managed_machines_are_started(environment: Environment, hypervisor: ProxmoxCl
     machines, manager = select_managed(environment), HaManager(hypervisor)
     if not machines:
         raise NotApplicable("the environment declares no hypervisor.shared_storage, so no machine can move")
-    declared, actual = manager.read_resources(), manager.read_states()
-    failures = {}
-    for machine in machines:
-        state = declared[machine.vmid]["state"] if machine.vmid in declared else "no such resource"
-        state = actual.get(machine.vmid, "no state") if state == STARTED else state
-        failures[machine.name] = failure_unless(state == STARTED, f"expected Proxmox HA to restart it, found {state}")
-    assert_no_failures(failures)
+    states: dict[str, str] = {}
+
+    def has_settled() -> bool:
+        declared, actual = manager.read_resources(), manager.read_states()
+        for machine in machines:
+            state = declared[machine.vmid]["state"] if machine.vmid in declared else "no such resource"
+            states[machine.name] = (actual.get(machine.vmid) or QUEUED) if state == STARTED else state
+        return TRANSITIONAL.isdisjoint(states.values())
+
+    with suppress(DeadlineExceeded):  # the failure names the state that has lasted
+        poll("Proxmox HA", has_settled, timeout_s=TRANSITION_TIMEOUT_S, interval_s=1)
+    assert_no_failures(
+        {
+            name: failure_unless(state == STARTED, f"expected Proxmox HA to restart it, found {state}")
+            for name, state in states.items()
+        }
+    )
 
 
 @then("the shared storage is active on each host")

@@ -11,6 +11,8 @@ from typing import Any
 from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient
 
 STARTED = "started"
+QUEUED = "queued"  # the manager reads its configuration every 10 s, and has no state for a new resource until then
+TRANSITIONAL = frozenset({QUEUED, "request_start", "request_start_balance", "migrate"})  # end as STARTED, without fault
 FIRST_WITH_RULES = 9
 
 

@@ -133,6 +133,29 @@ def test_disabled_rule_is_enabled_and_groups_that_block_rules_are_named(site, mo
         site.build(plan=True)
 
 
+def test_scenario_waits_for_the_next_round_of_proxmox_ha(site, monkeypatch):
+    site.build()
+    session = site.open()
+    environment, hypervisor = session.environment, session.hypervisor
+    hypervisor.change_cluster("put", f"ha/resources/vm:{FILE_SERVER}", state="ignored")
+    site.lab.advance(30)
+    hypervisor.change_cluster("put", f"ha/resources/vm:{FILE_SERVER}", state="started")
+    with monkeypatch.context() as patch:  # the lab's clock stands still, so the manager has no round
+        patch.setattr(steps, "TRANSITION_TIMEOUT_S", 0)
+        with pytest.raises(AssertionError, match="expected Proxmox HA to restart it, found queued"):
+            steps.managed_machines_are_started(environment, hypervisor)
+
+    read_states = steps.HaManager.read_states
+
+    def read_before_round(manager):
+        states = read_states(manager)
+        site.lab.advance(10)
+        return states
+
+    monkeypatch.setattr(steps.HaManager, "read_states", read_before_round)
+    steps.managed_machines_are_started(environment, hypervisor)
+
+
 def test_changes_of_proxmox_ha_fail_their_scenarios(site):
     site.build()
     session = site.open()
