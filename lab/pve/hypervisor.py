@@ -131,7 +131,10 @@ class EmulatedHypervisor:
 
     def pool_of(self, vmid: int) -> str | None:
         """The VM's pool, whose privileges apply to it."""
-        return self.inventory.get(vmid).pool if vmid in self.inventory else None
+        try:
+            return self.inventory.get(vmid).pool
+        except PveError:  # there is no such VM, or a task has just deleted it
+            return None
 
     @staticmethod
     def check_pool(name: str | None) -> None:

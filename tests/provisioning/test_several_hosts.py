@@ -133,6 +133,21 @@ def test_disabled_rule_is_enabled_and_groups_that_block_rules_are_named(site, mo
         site.build(plan=True)
 
 
+def test_machines_are_listed_while_one_is_deleted(site, monkeypatch):
+    site.build()
+    hypervisor, inventory = site.open().hypervisor, site.lab.hypervisor.inventory
+    get = inventory.get
+
+    def delete_and_get(vmid, node=None):
+        if vmid == DATA_NODE:
+            inventory.remove(vmid)
+        return get(vmid, node)
+
+    monkeypatch.setattr(inventory, "get", delete_and_get)
+    assert FILE_SERVER in {row["vmid"] for row in hypervisor.cluster("resources", type="vm")}
+    assert DATA_NODE not in inventory
+
+
 def test_scenario_waits_for_the_next_round_of_proxmox_ha(site, monkeypatch):
     site.build()
     session = site.open()
