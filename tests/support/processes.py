@@ -6,9 +6,12 @@ from pathlib import Path
 
 
 def list_children(pid: int) -> list[int]:
-    """Return the IDs of the child processes of all threads of `pid`; raises FileNotFoundError if it has exited."""
-    lines = [task.read_text() for task in Path(f"/proc/{pid}/task").glob("*/children")]
-    return [int(child) for line in lines for child in line.split()]
+    """Return the IDs of the child processes of all threads of `pid`; none if it has exited."""
+    children: list[int] = []
+    for task in Path(f"/proc/{pid}/task").glob("*"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended
+            children += map(int, (task / "children").read_text().split())
+    return children
 
 
 def find_processes(name: str) -> Iterator[int]:
