@@ -88,12 +88,20 @@ def write_unit_file(name: str, path: str, text: str, *, unit: str) -> Any:
     return written
 
 
-def reload_after(written: object, name: str, unit: str, path: str) -> None:
-    """Reload a unit after its configuration at `path` was `written`."""
+def reload_after(written: object, name: str, unit: str, path: str, *, force: bool = False) -> None:
+    """Reload a unit after its configuration at `path` was `written`; with `force`, in any case."""
     reread = REREAD.format(unit)
     interrupted = host.get_fact(facts.StartedBefore, unit=unit, path=path, reread=reread)
     reload = f"systemctl reload {unit} && touch {reread}"
-    server.shell(name=name, commands=[reload], **run_after(written, interrupted=interrupted))
+    server.shell(name=name, commands=[reload], **run_after(written, interrupted=interrupted or force))
+
+
+def load_rules(subject: str, unit: str, path: str, text: str) -> None:
+    """Write an nftables file with one table, and have `unit` load it."""
+    written = write_file(f"write {subject}", path, text)
+    systemd.service(name=f"start {subject}", service=unit, running=True, enabled=True)
+    # The unit stays active after `nft flush ruleset`, which Debian's nftables.service runs at each start and stop.
+    reload_after(written, f"reload {subject}", unit, path, force=host.get_fact(facts.TableMissing, path=path))
 
 
 def finish_installations() -> None:

@@ -157,6 +157,15 @@ class StartedBefore(Answer):
         return f'test -n "$({started_before(unit, path, reread)})" && echo yes || echo no'
 
 
+class TableMissing(Answer):
+    """Whether the table of an nftables file is not loaded, although the kernel accepts the file."""
+
+    def command(self, path: str) -> str:
+        """Read the table's family and name from the file."""
+        table = f"$(sed -n 's/^add table //p' {path})"
+        return f"{{ ! nft list table {table} && nft --check --file {path}; }} > /dev/null 2>&1 && echo yes || echo no"
+
+
 class UnitOutdated(Answer):
     """Whether a unit's file has changed since systemd read it."""
 

@@ -12,7 +12,7 @@ from provisioning.clients.systemd import started_before
 from provisioning.edge import connector
 from provisioning.nodes import facts
 from provisioning.nodes.common import REREAD as REREAD  # noqa: PLC0414 - its former place
-from provisioning.nodes.common import install_packages, reload_after, run_after, write_file, write_unit_file
+from provisioning.nodes.common import install_packages, load_rules, reload_after, run_after, write_file, write_unit_file
 from provisioning.nodes.job import Job, NodeJob, PageCacheJob
 from provisioning.nodes.texts import render, render_vcl
 from provisioning.page_cache import crawler, layout
@@ -45,9 +45,7 @@ def restrict_port(port: int, addresses: Sequence[str], clients: Sequence[str], *
     write_unit_file("write the unit of the cache's firewall", layout.RULES_UNIT_FILE, text, unit=layout.RULES_UNIT)
     networks = list(collapse_addresses(map(IPv4Network, clients)))  # nftables refuses networks that overlap
     text = render("page-cache.nft.j2", port=port, addresses=addresses, clients=networks, is_only_cache=is_only_cache)
-    rules = write_file("write the cache's firewall", layout.RULES, text)
-    systemd.service(name="start the cache's firewall", service=layout.RULES_UNIT, running=True, enabled=True)
-    reload_after(rules, "reload the cache's firewall", layout.RULES_UNIT, layout.RULES)
+    load_rules("the cache's firewall", layout.RULES_UNIT, layout.RULES, text)
 
 
 def install_cache(cache: PageCacheJob, node: NodeJob) -> None:

@@ -6,10 +6,9 @@ Replies to ARP requests always pass: a speaker that really is alone can be reach
 """
 
 from pyinfra import host
-from pyinfra.operations import systemd
 
 from provisioning.nodes import facts
-from provisioning.nodes.common import reload_after, write_file, write_unit_file
+from provisioning.nodes.common import load_rules, write_unit_file
 from provisioning.nodes.job import SPEAKER_PORT, KubernetesJob, NodeJob
 from provisioning.nodes.texts import render
 
@@ -24,6 +23,4 @@ def prepare(job: KubernetesJob, node: NodeJob) -> None:
     write_unit_file(f"write unit {UNIT}", f"/etc/systemd/system/{UNIT}.service", text, unit=UNIT)
     interfaces = [name for one in node.addresses if (name := host.get_fact(facts.InterfaceWith, address=one))]
     text = render("speaker.nft.j2", table=TABLE, interfaces=interfaces, port=SPEAKER_PORT, pool=job.pool)
-    rules = write_file("write the speaker's ARP filter", RULES, text)
-    systemd.service(name="start the speaker's ARP filter", service=UNIT, running=True, enabled=True)
-    reload_after(rules, "reload the speaker's ARP filter", UNIT, RULES)
+    load_rules("the speaker's ARP filter", UNIT, RULES, text)

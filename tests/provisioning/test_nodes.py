@@ -214,6 +214,7 @@ class FakeHost:
 
 FOLLOW_UPS = [
     (Role.WORKER, {"StartedBefore": True}, "reload the speaker's ARP filter", "write the speaker's ARP filter"),
+    (Role.WORKER, {"TableMissing": True}, "reload the speaker's ARP filter", "write the speaker's ARP filter"),
     (Role.WORKER, {"StartedBefore": True}, "restart containerd", "write containerd's configuration"),
     (Role.NFS, {"StartedBefore": True}, "reload exports of nfs-ganesha", "write exports of nfs-ganesha"),
     (Role.NFS, {"KernelServesNfs": True, "Exported": {}}, "reload exports", "write exports"),

@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from provisioning.nodes.facts import TableMissing
 from provisioning.nodes.job import SPEAKER_PORT
 from provisioning.nodes.speaker import TABLE, UNIT
 from provisioning.nodes.texts import render
@@ -74,3 +75,23 @@ def test_speaker_announces_only_when_it_has_found_its_peers(pool):
         "joined": True,
         "restarted": False,
     }
+
+
+@pytest.mark.parametrize("template", ["speaker.nft.j2", "page-cache.nft.j2"])
+@pytest.mark.parametrize(
+    ("before", "answer"),
+    [
+        ("nft --file rules", "no"),
+        ("nft --file rules; nft flush ruleset", "yes"),
+        ("rm rules", "no"),
+        ("sed -i 's/hook [a-z]*/hook unknown/' rules", "no"),
+    ],
+    ids=["loaded", "flushed", "first build", "old kernel"],
+)
+def test_build_notices_flushed_rules(template, before, answer, tmp_path):
+    cache = {"is_only_cache": True, "clients": []}
+    rules = render(template, table=TABLE, interfaces=["lo"], port=SPEAKER_PORT, pool="192.0.2.100", **cache)
+    (tmp_path / "rules").write_text(rules)
+    script = f"set -e; {before}; {TableMissing().command('rules')}"
+    result = subprocess.run([*ONLY_LOOPBACK, "sh", "-c", script], cwd=tmp_path, capture_output=True, check=True)
+    assert (result.stdout.decode().strip(), result.stderr) == (answer, b"")

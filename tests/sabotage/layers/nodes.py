@@ -3,6 +3,7 @@
 import shlex
 
 from environments.roles import Role
+from provisioning.nodes import speaker
 from tests.sabotage.mutation import Mutation, TargetChange, combine_changes, disable_unit, render_edit, run_on, select
 
 DROP_IN = "/etc/systemd/system/kubelet.service.d/20-runtime.conf"
@@ -68,6 +69,12 @@ MUTATIONS = (
         ("Kernel modules",),
         "among the modules loaded at boot",
         move_file("/etc/modules-load.d/k8s.conf"),
+    ),
+    Mutation(
+        "arp-filter-flushed",
+        ("Packages, files and services are as declared",),
+        "reload the speaker's ARP filter",
+        run_on(last_worker, f"nft delete table netdev {speaker.TABLE}", f"systemctl reload {speaker.UNIT}"),
     ),
     Mutation(
         "cgroup-drivers-apart",
