@@ -16,6 +16,7 @@ from fcntl import LOCK_EX, LOCK_NB, flock
 from pathlib import Path
 
 from common.formats import FORMAT, explain_newer
+from common.interrupts import repeating_lost_interrupts
 from provisioning.action import ActionFailed
 
 
@@ -128,7 +129,7 @@ class State:
     def locked(self, doing: str) -> Iterator[LockHolder]:
         """Lock the target against other runs that use this folder; raises EnvironmentLocked, which names such a run.
 
-        `Session.locked` also locks it against other users and computers.
+        `Session.locked` also locks it against other users and computers. While the lock is held, no SIGINT is lost.
         """
         with (self.folder / "lock").open("a+") as lock:
             try:
@@ -143,7 +144,8 @@ class State:
             holder = LockHolder(os.getpid(), str(Path.cwd()), doing, started, owner, _identify_open_file(lock.fileno()))
             json.dump(asdict(holder), lock)
             lock.flush()
-            yield holder
+            with repeating_lost_interrupts():
+                yield holder
 
     def holder(self) -> LockHolder | None:
         """The run that has locked the environment, read without taking the lock."""
