@@ -3,12 +3,11 @@
 import signal
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from queue import SimpleQueue
 
-DELAY_S = 0.05  # in which the main thread leaves the hook
+from common.poll import poll
 
 
 @contextmanager
@@ -30,9 +29,13 @@ def repeating_lost_interrupts() -> Iterator[None]:
         else:
             former_hook(unraisable)
 
+    def has_left_hook() -> bool:
+        """An interrupt of the hook itself would be lost for good."""
+        return sys._current_frames()[main_thread].f_code is not notice.__code__
+
     def repeat() -> None:
         while lost.get():
-            time.sleep(DELAY_S)
+            poll("the end of the hook", has_left_hook, timeout_s=60, interval_s=0.01)
             signal.pthread_kill(main_thread, signal.SIGINT)
 
     repeater = threading.Thread(target=repeat, name="interrupts", daemon=True)
