@@ -28,18 +28,24 @@ def execute(
     """Run `argv` in a Pod's first container; raises ApiException, and DeadlineExceeded if it does not exit."""
     # While `stream` connects, all requests of its client become websockets: a shared client would break other threads.
     own = client.CoreV1Api(client.ApiClient(core.api_client.configuration))
-    connection = stream(
-        own.connect_get_namespaced_pod_exec,
-        pod,
-        namespace,
-        command=argv,
-        stdin=False,
-        stdout=True,
-        stderr=True,
-        tty=False,
-        _preload_content=False,
-        _request_timeout=REQUEST_TIMEOUT_S,
-    )
+    try:
+        connection = stream(
+            own.connect_get_namespaced_pod_exec,
+            pod,
+            namespace,
+            command=argv,
+            stdin=False,
+            stdout=True,
+            stderr=True,
+            tty=False,
+            _preload_content=False,
+            _request_timeout=REQUEST_TIMEOUT_S,
+        )
+    except client.ApiException as error:
+        # `stream` wraps these too, and callers would take Ctrl-C for an API that is unavailable, and go on.
+        if isinstance(error.__context__, KeyboardInterrupt | SystemExit):
+            raise error.__context__ from None
+        raise
     connection.run_forever(timeout=timeout_s)
     if connection.is_open():
         connection.close()

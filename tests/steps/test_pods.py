@@ -2,6 +2,7 @@
 
 from threading import Barrier
 from typing import Any
+from unittest import mock
 
 import pytest
 from kubernetes import client
@@ -47,6 +48,15 @@ def test_command_in_pod_uses_its_own_client(shared_client: client.CoreV1Api, mon
     assert execute(shared_client, "default", "web", ["true"]) == CommandResult(0, "output", "")
     assert clients[0] is not shared_client.api_client
     assert clients[0].configuration is shared_client.api_client.configuration
+
+
+@pytest.mark.parametrize(
+    ("error", "raised"),
+    [(KeyboardInterrupt, KeyboardInterrupt), (SystemExit, SystemExit), (ConnectionRefusedError, client.ApiException)],
+)
+def test_only_errors_of_the_connection_become_api_errors(shared_client, error, raised):
+    with mock.patch("websocket.WebSocket.connect", side_effect=error), pytest.raises(raised):
+        execute(shared_client, "default", "web", ["true"])
 
 
 def test_commands_run_in_all_pods_concurrently(

@@ -49,24 +49,26 @@ def _lab() -> None:
     provider.up(Paths.default())
 
 
-def interrupt_build(action: str, signal_number: signal.Signals) -> tuple[int, str]:
-    """Start a build, send it a signal as soon as it reaches `action`, and return its exit code and output."""
+def interrupt_build(action: str, signal_number: signal.Signals, log: Path) -> tuple[int, str]:
+    """Start a build that prints to `log`, and send it a signal as soon as it reaches `action`.
+
+    Returns its exit code, and what it had printed when the signal was sent.
+    """
     command = [sys.executable, "-m", "provisioning", "--env", "lab"]
-    with subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True, start_new_session=True) as process:
-        assert process.stderr
-        lines = []
-        for line in process.stderr:
-            lines.append(line)
-            if line.strip() == f"… {action}":
-                # A random moment during the action or shortly after it; repeated test runs use the same moment.
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(random.Random(f"{action} {signal_number}").uniform(0, 4))
-                # As in a terminal: Ctrl-C reaches the process group, `kill` only one process.
-                if process.poll() is None:
-                    (os.killpg if signal_number is signal.SIGINT else os.kill)(process.pid, signal_number)
-                break
-        lines += list(process.stderr)
-        return process.wait(), "".join(lines)
+    with log.open("w") as file, subprocess.Popen(command, cwd=ROOT, stderr=file, start_new_session=True) as process:
+
+        def has_reached_action():
+            return process.poll() is not None or f"… {action}" in log.read_text().splitlines()
+
+        poll(action, has_reached_action, timeout_s=900, interval_s=0.02)
+        # A random moment during the action or shortly after it; repeated test runs use the same moment.
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(random.Random(f"{action} {signal_number}").uniform(0, 4))
+        # As in a terminal: Ctrl-C reaches the process group, `kill` only one process.
+        if process.poll() is None:
+            (os.killpg if signal_number is signal.SIGINT else os.kill)(process.pid, signal_number)
+        printed = log.read_text()
+        return process.wait(), printed
 
 
 def test_list_of_actions_is_complete() -> None:
@@ -76,15 +78,18 @@ def test_list_of_actions_is_complete() -> None:
 
 @pytest.mark.parametrize("signal_number", [signal.SIGINT, signal.SIGKILL], ids=["ctrl-c", "kill"])
 @pytest.mark.parametrize("action", ACTIONS)
-def test_interrupted_build_exits_without_traceback(action: str, signal_number: signal.Signals) -> None:
-    exit_code, output = interrupt_build(action, signal_number)
+def test_interrupted_build_exits_without_traceback(action: str, signal_number: signal.Signals, tmp_path: Path) -> None:
+    log = tmp_path / "build.txt"
+    exit_code, before_signal = interrupt_build(action, signal_number, log)
+    output = log.read_text()
     assert "build stopped at" not in output, output
     # At one of the last actions, the build may finish before the signal arrives, or receive it while it exits.
     finished = re.search(r"^(changes made: \d+|nothing changed)$", output, re.MULTILINE) is not None
+    assert not finished or f"✓ {ACTIONS[-1]}" in before_signal, f"the signal was ignored after:\n{before_signal}"
     assert exit_code in (
         {0, -signal_number} if finished else {130 if signal_number is signal.SIGINT else -signal_number}
     ), output
-    assert "Traceback" not in output
+    assert "Traceback" not in output, output
     # The build of the next parameter continues from here; the next test checks the result.
 
 
