@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from queue import SimpleQueue
+from types import FrameType
 
 from common.poll import poll
 
@@ -47,3 +48,31 @@ def repeating_lost_interrupts() -> Iterator[None]:
         sys.unraisablehook = former_hook
         lost.put(False)
         repeater.join()
+
+
+@contextmanager
+def raising_discarded_interrupts() -> Iterator[None]:
+    """End with KeyboardInterrupt if SIGINT raised one in the block, even if it was discarded or became another error.
+
+    Some libraries catch all exceptions, and Python's finalizers of sockets and files discard them without a report.
+    """
+    former = signal.getsignal(signal.SIGINT)
+    if threading.current_thread() is not threading.main_thread() or not callable(former):
+        yield
+        return
+    raised: list[KeyboardInterrupt] = []
+
+    def remember(number: int, frame: FrameType | None) -> None:
+        try:
+            former(number, frame)
+        except KeyboardInterrupt as interrupt:
+            raised.append(interrupt)
+            raise
+
+    try:
+        signal.signal(signal.SIGINT, remember)
+        yield
+    finally:
+        signal.signal(signal.SIGINT, former)
+        if raised:
+            raise raised[-1]

@@ -12,6 +12,7 @@ from kubernetes.client.exceptions import ApiException
 from urllib3.exceptions import HTTPError
 from yaml import YAMLError
 
+from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.secret import SecretMissing
 from provisioning.action import Action, ActionFailed, BuildFailed, SupportsManualSettings, read_response_body
@@ -106,11 +107,13 @@ def _run_action(action: Action, check: Callable[[Sequence[str]], None] | None) -
 
     def attempt() -> bool:
         try:
-            pending = action.pending()
+            with raising_discarded_interrupts():
+                pending = action.pending()
             lines.update(dict.fromkeys(pending))
             if pending and check:
                 check(pending)
-                action.apply()
+                with raising_discarded_interrupts():
+                    action.apply()
         except ApiException as error:
             if ETCD_ERROR.search(read_response_body(error)) and next(attempts, None) is not None:
                 raise NotYet(read_response_body(error)) from error

@@ -1,10 +1,14 @@
 """Ctrl-C stops a run that holds a target's lock, wherever the signal arrives."""
 
+import signal
 import subprocess
 import sys
+from contextlib import suppress
+from unittest import mock
 
 import pytest
 
+from provisioning.build import run_actions
 from tests.support.live_lab import ROOT
 
 RUN = """
@@ -53,3 +57,40 @@ def test_other_errors_of_finalizers_are_printed_and_stop_nothing(tmp_path):
     result = run_locked(tmp_path, "create(lambda _: 1 / 0)")
     assert not result.stdout
     assert "ZeroDivisionError" in result.stderr
+
+
+@pytest.fixture
+def _default_handler():
+    former = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, former)
+
+
+def discard_interrupt():
+    with suppress(KeyboardInterrupt):
+        signal.raise_signal(signal.SIGINT)
+    return ["a change"]
+
+
+def replace_interrupt():
+    discard_interrupt()
+    raise ConnectionError
+
+
+@pytest.mark.usefixtures("_default_handler")
+@pytest.mark.parametrize("library", [discard_interrupt, replace_interrupt])
+@pytest.mark.parametrize("method", ["pending", "apply"])
+def test_build_stops_although_a_library_hides_the_interrupt(method, library):
+    action = mock.Mock(**{"pending.return_value": ["a change"], f"{method}.side_effect": library})
+    later = mock.Mock(**{"pending.return_value": []})
+    with pytest.raises(KeyboardInterrupt):
+        run_actions([action, later], mock.Mock())
+    assert action.apply.called == (method == "apply")
+    assert not later.pending.called
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+@pytest.mark.usefixtures("_default_handler")
+def test_build_keeps_ignoring_an_ignored_signal():
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    assert run_actions([mock.Mock(pending=discard_interrupt)], mock.Mock()).changed == 1

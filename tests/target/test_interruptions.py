@@ -86,9 +86,8 @@ def test_interrupted_build_exits_without_traceback(action: str, signal_number: s
     # At one of the last actions, the build may finish before the signal arrives, or receive it while it exits.
     finished = re.search(r"^(changes made: \d+|nothing changed)$", output, re.MULTILINE) is not None
     assert not finished or f"✓ {ACTIONS[-1]}" in before_signal, f"the signal was ignored after:\n{before_signal}"
-    assert exit_code in (
-        {0, -signal_number} if finished else {130 if signal_number is signal.SIGINT else -signal_number}
-    ), output
+    stopped = 130 if signal_number is signal.SIGINT else -signal_number
+    assert exit_code in ({0, stopped, -signal_number} if finished else {stopped}), output
     assert "Traceback" not in output, output
     # The build of the next parameter continues from here; the next test checks the result.
 
