@@ -129,7 +129,7 @@ class State:
     def locked(self, doing: str) -> Iterator[LockHolder]:
         """Lock the target against other runs that use this folder; raises EnvironmentLocked, which names such a run.
 
-        `Session.locked` also locks it against other users and computers. While the lock is held, no SIGINT is lost.
+        `Session.locked` also locks it against other users and computers. See also `repeating_lost_interrupts`.
         """
         with (self.folder / "lock").open("a+") as lock:
             try:

@@ -1,4 +1,4 @@
-"""Ctrl-C stops a run that holds a target's lock, wherever the signal arrives."""
+"""Ctrl-C stops a locked run also during a finalizer, and a build also if a library hides it."""
 
 import signal
 import subprocess
