@@ -386,6 +386,7 @@ def test_both_nfs_servers_use_export_settings(environment: Environment, root_squ
     assert f"Squash = {'Root_Squash' if root_squash else 'No_Root_Squash'};" in ganesha
     assert ganesha.count("Squash = ") == 1
     assert "Path = /mnt/shared/wordpress;" in ganesha
+    assert "Attr_Expiration_Time = 1;" in ganesha
     assert f"Clients = 10.1.0.0/16, {', '.join(NODES)};" in ganesha
 
 

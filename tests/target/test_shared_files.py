@@ -20,6 +20,7 @@ from provisioning.session import Session
 
 pytestmark = [pytest.mark.lab, pytest.mark.emulation]
 OUTAGE_S = 20
+CACHES_S = 20  # the client caches for 10 s, and the server for up to 2 s
 
 
 @dataclass(frozen=True)
@@ -214,6 +215,24 @@ def test_machines_append_to_a_file_in_turn(share: Share) -> None:
         for on in (1 - number % 2, number % 2):
             assert share.run("print(open('grown').read())", on=on) == expected, f"machine {on}, round {number}"
     share.run("os.remove('grown')")
+
+
+@pytest.mark.parametrize(
+    ("change", "condition"),
+    [
+        ("mv file file.off", "test ! -e file"),
+        ("rm file", "test ! -e file"),
+        ("chown 33 .", "test $(stat -c %u .) = 33"),
+    ],
+    ids=["rename", "remove", "chown"],
+)
+def test_change_on_the_disk_of_the_server_reaches_clients(share: Share, change: str, condition: str) -> None:
+    """`haproof status` advises such repairs. By default, NFS-Ganesha would hide them for a minute."""
+    shell, client, folder = share.session.shell, share.machines[0], f"{share.folder}/{secrets.token_hex(4)}"
+    mounted = f"{share.mount_point}/{folder}"
+    shell.check(client, f"mkdir -m 777 {mounted} && cd {mounted} && touch file && ls -l && ! {condition}")
+    shell.check(share.server, f"cd {share.session.environment.nfs.export}/{folder} && {change}")
+    poll(change, lambda: shell.run(client, f"cd {mounted} && {condition}").exit_code == 0, timeout_s=CACHES_S)
 
 
 def test_rejected_mount_fails_and_mounts_nothing(share: Share) -> None:

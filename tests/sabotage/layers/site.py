@@ -208,7 +208,7 @@ def restart_replicas_at_the_end(harness: MutationHarness) -> Iterator[None]:
 def install_plugin(plugin: str) -> TargetChange:
     """Install a WordPress plugin on all pages; `@@` stands for the virtual address.
 
-    A replica writes the file: the NFS server caches names and would miss a change on its own disk.
+    A replica writes the file: the NFS server caches names, and notices a change on its own disk late.
     """
 
     @contextmanager
