@@ -68,7 +68,7 @@ class SafetyMonitor:
 
     `recorders` are the recording processes, by what they record. `faulty_since_s` returns when the drill injected its
     first fault, or None while no fault is waiting to be undone. `list_silenced` returns the machines that should not
-    answer now.
+    answer now. `is_interrupted` says whether Ctrl-C was pressed; a library may have discarded its exception.
     """
 
     target: StateReader
@@ -79,6 +79,7 @@ class SafetyMonitor:
     clock: WallClock
     faulty_since_s: Callable[[], float | None]
     list_silenced: Callable[[], Sequence[Machine]] = tuple
+    is_interrupted: Callable[[], bool] = lambda: False
     _unsafe: threading.Event = field(default_factory=threading.Event, init=False)
     _finished: threading.Event = field(default_factory=threading.Event, init=False)
     _listing: threading.Lock = field(default_factory=threading.Lock, init=False)
@@ -117,7 +118,9 @@ class SafetyMonitor:
             wait(threads, THREAD_EXIT_TIMEOUT_S)
 
     def wait(self, seconds: float = 0.0) -> None:
-        """Wait; raises DrillStopped as soon as the drill must stop."""
+        """Wait; raises DrillStopped as soon as the drill must stop, and KeyboardInterrupt after Ctrl-C."""
+        if self.is_interrupted():
+            raise KeyboardInterrupt
         if self._unsafe.wait(max(0.0, seconds)):
             raise DrillStopped(self._reason)
 

@@ -75,6 +75,7 @@ from chaos.record.workload import WritePlan
 from chaos.state import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
 from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, Budget, Timers, after_host_boot, full_recovery
 from common.command import spell
+from common.interrupts import noticing_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
 from environments.model import Machine
@@ -207,7 +208,11 @@ class DrillEngine(ABC, Generic[Data]):
 
         Raises DrillNotStarted and NotTested before anything is changed, and HistoryError and HealFailed.
         """
-        with ExitStack() as exit_stack, LINE.showing(follow_record(self.folder)):
+        with (
+            noticing_interrupts(self._note_interrupt),
+            ExitStack() as exit_stack,
+            LINE.showing(follow_record(self.folder)),
+        ):
             gc.freeze()  # else each large response of the API makes the collector visit all objects of this process
             exit_stack.callback(gc.unfreeze)
             processes = {
@@ -224,6 +229,9 @@ class DrillEngine(ABC, Generic[Data]):
                 self._restore_placement()
         except KeyboardInterrupt:
             self.interrupted = True
+
+    def _note_interrupt(self, _: KeyboardInterrupt) -> None:
+        self.interrupted = True
 
     def _run(self, processes: Mapping[str, RecorderProcess], exit_stack: ExitStack) -> None:
         """The recording `processes` stop when `exit_stack` is closed."""
@@ -278,6 +286,7 @@ class DrillEngine(ABC, Generic[Data]):
             self._clock,
             self._get_faulty_since_s,
             self._list_silenced,
+            lambda: self.interrupted,
         )
         try:
             self._create_write_targets(drill_data)
@@ -296,7 +305,7 @@ class DrillEngine(ABC, Generic[Data]):
                 event_writer.record(item)
             self._start_phase(event_writer, "end")
         except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001 - it is in the record, which is evaluated anyway
-            self.interrupted = isinstance(error, KeyboardInterrupt)
+            self.interrupted |= isinstance(error, KeyboardInterrupt)
             self._abort(event_writer, _explain_stop(error), failed=isinstance(error, TargetFailed))
         finally:
             self._heal(event_writer)  # a second attempt, if the first one failed or was interrupted

@@ -3,7 +3,7 @@
 import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from queue import SimpleQueue
 from types import FrameType
@@ -51,8 +51,8 @@ def repeating_lost_interrupts() -> Iterator[None]:
 
 
 @contextmanager
-def raising_discarded_interrupts() -> Iterator[None]:
-    """End with KeyboardInterrupt if SIGINT raised one in the block, even if it was discarded or became another error.
+def noticing_interrupts(notice: Callable[[KeyboardInterrupt], None]) -> Iterator[None]:
+    """Call `notice` when SIGINT raises KeyboardInterrupt in the block, before anything can discard or replace it.
 
     Some libraries catch all exceptions, and Python's finalizers of sockets and files discard them without a report.
     """
@@ -60,19 +60,28 @@ def raising_discarded_interrupts() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread() or not callable(former):
         yield
         return
-    raised: list[KeyboardInterrupt] = []
 
-    def remember(number: int, frame: FrameType | None) -> None:
+    def handle(number: int, frame: FrameType | None) -> None:
         try:
             former(number, frame)
         except KeyboardInterrupt as interrupt:
-            raised.append(interrupt)
+            notice(interrupt)
             raise
 
     try:
-        signal.signal(signal.SIGINT, remember)
+        signal.signal(signal.SIGINT, handle)
         yield
     finally:
         signal.signal(signal.SIGINT, former)
+
+
+@contextmanager
+def raising_discarded_interrupts() -> Iterator[None]:
+    """End with KeyboardInterrupt if SIGINT raised one in the block, even if it was discarded or replaced."""
+    raised: list[KeyboardInterrupt] = []
+    try:
+        with noticing_interrupts(raised.append):
+            yield
+    finally:
         if raised:
             raise raised[-1]

@@ -1,6 +1,7 @@
 """Fixtures that all tests share."""
 
 import os
+import signal
 from functools import cache
 
 import pytest
@@ -45,6 +46,14 @@ def lab_target(pytestconfig: pytest.Config) -> Session:
         session = open_session("lab")
         build_target(session)
     return session
+
+
+@pytest.fixture
+def _default_handler():
+    """Let SIGINT raise KeyboardInterrupt; background jobs of a shell ignore it."""
+    former = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, former)
 
 
 @pytest.fixture(autouse=True)

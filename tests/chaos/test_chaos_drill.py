@@ -53,6 +53,7 @@ from provisioning.clients.proxmox import HypervisorError
 from provisioning.session import Session
 from steps.drills import DrillRunner, check_downtime
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS, MACHINES, Powers, compute_budgets
+from tests.common.test_interrupts import discard_interrupt, replace_interrupt
 
 TUNNEL_CLIENT = ENVIRONMENT.machine("srv-tunnel01")
 INTERVAL_S = 0.02
@@ -572,6 +573,21 @@ def test_ctrl_c_heals_and_evaluates(fake_target: FakeTarget) -> None:
     fake_target.assert_healed()
 
 
+@pytest.mark.usefixtures("_default_handler")
+def test_discarded_ctrl_c_prevents_the_fault(fake_target, monkeypatch):
+    monkeypatch.setattr(DrillRun, "_describe", lambda *_: discard_interrupt())
+    assert "the drill stopped early: it was interrupted" in fake_target.run().finding.reason
+    assert not list(fake_target.history.select(FaultEvent))
+
+
+@pytest.mark.usefixtures("_default_handler")
+def test_discarded_ctrl_c_ends_the_fault(fake_target):
+    fake_target.on_fault = discard_interrupt
+    assert "the drill stopped early: it was interrupted" in fake_target.run().finding.reason
+    assert not fake_target.history.phase("redundancy")
+    fake_target.assert_healed()
+
+
 def test_stopped_drill_deletes_its_posts_when_machines_have_booted(fake_target: FakeTarget) -> None:
     """After an early stop, the SQL node or the file server may still boot."""
     unreachable = ActionFailed("no connection", machine="srvdbm-sql01")
@@ -582,8 +598,10 @@ def test_stopped_drill_deletes_its_posts_when_machines_have_booted(fake_target: 
     assert not [line for line in fake_target.messages if "could not be deleted" in line]
 
 
-def test_ctrl_c_prevents_next_drill(fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch) -> None:
-    fake_target.on_fault = Mock(side_effect=KeyboardInterrupt)
+@pytest.mark.usefixtures("_default_handler")
+@pytest.mark.parametrize("interrupt", [Mock(side_effect=KeyboardInterrupt), discard_interrupt, replace_interrupt])
+def test_ctrl_c_prevents_next_drill(fake_target, monkeypatch, interrupt):
+    fake_target.on_fault = interrupt
     monkeypatch.setattr("steps.drills.start_healer", lambda *_: nullcontext(fake_target.healer))
     drill_runner = DrillRunner(fake_target.session, "lab", 1, fake_target.folder, fake_target.add_message)
     with pytest.raises(KeyboardInterrupt, match="connector-power"):

@@ -59,13 +59,6 @@ def test_other_errors_of_finalizers_are_printed_and_stop_nothing(tmp_path):
     assert "ZeroDivisionError" in result.stderr
 
 
-@pytest.fixture
-def _default_handler():
-    former = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield
-    signal.signal(signal.SIGINT, former)
-
-
 def discard_interrupt():
     with suppress(KeyboardInterrupt):
         signal.raise_signal(signal.SIGINT)
