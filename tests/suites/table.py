@@ -188,8 +188,8 @@ _PARTS = (
         before=(DELETE,),
         after=(DELETE,),
     ),
-    Part("faults", 160, "interruptions and repairs, on one lab", (INTERRUPTIONS, REPAIRS), before=(DELETE,)),
-    Part("interruptions", 95, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
+    Part("faults", 185, "interruptions and repairs, on one lab", (INTERRUPTIONS, REPAIRS), before=(DELETE,)),
+    Part("interruptions", 120, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
     Part("repairs", 70, "repair a broken site, and heal killed drills", (REPAIRS,)),
     Part(
         "predictions",

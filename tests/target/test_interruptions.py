@@ -1,6 +1,6 @@
 """Interrupted builds: the next build completes the target, and the one after it changes nothing.
 
-`make faults` runs these tests, from a lab without machines. They take an hour or more: each build checks all earlier
+`make faults` runs these tests, from a lab without machines. They take up to two hours: each build checks all earlier
 actions again. The tests depend on their order and leave a complete target.
 """
 
