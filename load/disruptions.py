@@ -12,6 +12,7 @@ from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import KINDS, FaultTarget
 from chaos.faults.selection import select_machines
 from chaos.state import TargetState
+from common.interrupts import raising_discarded_interrupts
 from common.poll import NotYet, poll
 from load.results.record import EventMark, describe_error
 from load.run import LoadNotStarted
@@ -57,21 +58,25 @@ def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) ->
     """Like `keep_condition`, for the power cut of any machine; raises LoadNotStarted and its other errors."""
     target = TargetState(session)
     try:
-        target.check_healthy()
+        with raising_discarded_interrupts():
+            target.check_healthy()
+            roles = target.roles()
     except NotYet as error:
         raise LoadNotStarted(f"the target is not healthy, so no machine was powered off: {error}") from error
-    (machine,) = select_machines(outage.target, target.roles(), seed)
+    (machine,) = select_machines(outage.target, roles, seed)
     kind, journal = KINDS["power cut"], Journal(session.state.journal_file)
     pending_heals = [PendingHeal(kind.name, machine.vmid)]
     with start_healer(session.state, env):
         journal.add(pending_heals)
         try:
-            kind.inject(session, FaultTarget(machine))
+            with raising_discarded_interrupts():
+                kind.inject(session, FaultTarget(machine))
             threading.Event().wait(outage.settled_s)
             yield
         finally:
-            journal.heal(session, pending_heals)
-            poll("a healthy target", target.check_healthy, timeout_s=HEALTHY_TIMEOUT_S, interval_s=2)
+            with raising_discarded_interrupts():
+                journal.heal(session, pending_heals)
+                poll("a healthy target", target.check_healthy, timeout_s=HEALTHY_TIMEOUT_S, interval_s=2)
 
 
 @dataclass

@@ -1,11 +1,13 @@
 """Removes the posts, files and comments that load tests wrote, known by their mark."""
 
 from chaos.record.ledger import delete_leftovers as delete_marked_content
+from common.interrupts import raising_discarded_interrupts
 from load.workers.visit import COMMENT_MARK
 from provisioning.actions.sql_node import quote_sql
 from provisioning.session import Session
 
 
+@raising_discarded_interrupts()
 def delete_written_content(session: Session) -> None:
     """Remove everything that this run and earlier ones wrote; raises ActionFailed."""
     delete_marked_content(session)

@@ -15,6 +15,7 @@ from urllib.parse import urljoin
 
 import requests
 
+from common.interrupts import raising_discarded_interrupts
 from common.own_pages import find_own_pages
 from common.page_cache import BYPASS_HEADERS
 from environments.model import NO_EDGE, Environment, Visit
@@ -85,6 +86,7 @@ def _open_browser(environment: Environment, plan: Plan) -> requests.Session:
     return browser
 
 
+@raising_discarded_interrupts()
 def list_pages(environment: Environment, plan: Plan) -> tuple[str, ...]:
     """Paths of the site's own pages, for `Plan.pages`; sends no request if no visit needs them."""
     if not any(plan.weights.get(visit) for visit in (Visit.READ, Visit.COMMENT)):
@@ -98,6 +100,7 @@ def list_pages(environment: Environment, plan: Plan) -> tuple[str, ...]:
         return tuple(find_own_pages(fetch, OWN_PAGES))
 
 
+@raising_discarded_interrupts()
 def check_site(environment: Environment, plan: Plan) -> None:
     """Check that the first page returns 200 without a redirect; raises LoadNotStarted."""
     url, browser = str(plan.url), _open_browser(environment, plan)
