@@ -55,6 +55,7 @@ class WorkEstimate:
     pieces: Sequence[str]
     durations: Durations
     kind: str = ""
+    is_minimum: bool = False  # the pieces may take much longer than in `durations`
     _at: int = field(default=0, init=False)
     _started_s: float = field(default_factory=time.monotonic, init=False)
 
@@ -71,6 +72,6 @@ class WorkEstimate:
         """The current piece, its elapsed time, and the estimate for it and the following ones."""
         elapsed_s = time.monotonic() - self._started_s
         left_s = self.durations.left_s([f"{self.kind}{piece}" for piece in self.pieces[self._at :]], elapsed_s)
-        left = f", about {format_duration(left_s)} left" if left_s else ""
+        left = f", {'at least' if self.is_minimum else 'about'} {format_duration(left_s)} left" if left_s else ""
         count = f" {self._at + 1} of {len(self.pieces)}" if len(self.pieces) > 1 else ""
         return Status(f"{self.what}{count}: ", self.pieces[self._at], f", {format_duration(elapsed_s)}{left}")

@@ -80,7 +80,7 @@ class ProgressTracker:
     """Passes the progress of a build on, and estimates the remaining time.
 
     An action takes much longer if it changes something. The estimate assumes that the remaining actions do so if most
-    of the finished ones did. There is none before the first change.
+    of the finished ones did; otherwise it is a minimum. There is none before the first change.
     """
 
     def __init__(self, reporter: Reporter, actions: Sequence[str], durations: Durations) -> None:
@@ -100,7 +100,8 @@ class ProgressTracker:
         self._changed.append(bool(changes))
         self._work.durations.keep({f"{_kind(changed=bool(changes))}{action}": elapsed_s})
         if any(self._changed):
-            self._work.kind = _kind(changed=2 * sum(self._changed) >= len(self._changed))
+            most_changed = 2 * sum(self._changed) >= len(self._changed)
+            self._work.kind, self._work.is_minimum = _kind(changed=most_changed), not most_changed
 
     def status(self) -> Status:
         """The current action, its elapsed time, and the remaining time of the build."""

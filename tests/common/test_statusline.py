@@ -118,12 +118,12 @@ def test_remaining_time_of_a_build_depends_on_whether_actions_change_anything(tm
 
         def end(self, action: str, changes: Sequence[str], elapsed_s: float) -> None: ...
 
-    def run_actions(*changes: bool) -> str:
-        tracker = ProgressTracker(IgnoringReporter(), ["a", "b", "c"], Durations(file))
-        for action, has_changed in zip("abc", changes, strict=False):
+    def run_actions(*changes: bool, actions: str = "abc") -> str:
+        tracker = ProgressTracker(IgnoringReporter(), list(actions), Durations(file))
+        for action, has_changed in zip(actions, changes, strict=False):
             tracker.begin(action)
             tracker.end(action, ["x"] if has_changed else [], {True: 600, False: 1}[has_changed])
-        tracker.begin("abc"[len(changes)])
+        tracker.begin(actions[len(changes)])
         return tracker.status().tail
 
     file = tmp_path / "durations.json"
@@ -132,6 +132,7 @@ def test_remaining_time_of_a_build_depends_on_whether_actions_change_anything(tm
     assert run_actions(True, True) == ", 0 s, about 10 min left"
     assert run_actions(False) == ", 0 s", "no change yet, so the duration of the next action is unknown"
     assert run_actions(False, False) == ", 0 s"
+    assert run_actions(False, False, True, actions="abxc") == ", 0 s, at least 1 s left", "c may take 10 min"
 
 
 # Next to pytest's output
