@@ -190,6 +190,14 @@ def test_certification_writes_its_outages_and_the_latest_is_shown(checkout):
         assert "| `ha` | no whole run |" in text
 
 
+def test_only_a_suite_of_one_part_gets_the_result_of_a_part_that_ran_alone(checkout):
+    run(checkout, "edits", [Part("edits", 1, "", (Step("edit"),))], edit=1)
+    run(checkout, "ruler", [Part("ruler", 1, "", (Step("measure"),))])
+    page = render_pages(checkout)[checkout / PAGE]
+    assert "| `changes` | failed |" in page
+    assert "| `outages` | no whole run |" in page
+
+
 def test_cached_pages_have_a_table_with_only_the_designs_that_cache(checkout):
     lab = read_certification(write_certificate(checkout))
     add_result(checkout, lab)

@@ -53,6 +53,9 @@ def _render_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def _render_runs(results: Sequence[Result], kind: Kind, names: Iterable[str]) -> str:
     latest = _select_latest(results, kind)
+    if kind == "suite":  # a suite of one part has run whenever that part has
+        parts = _select_latest(results, "part")
+        latest |= {suite: parts[part] for suite, (part, *others) in SUITES.items() if part in parts and not others}
     rows = ((f"`{name}`", *_describe_run(latest.get(name))) for name in names)
     return _render_table((kind, "verdict", "date", "commit", "computer", "minutes"), rows)
 

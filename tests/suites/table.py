@@ -88,7 +88,7 @@ _PARTS = (
     ),
     Part(
         "edits",
-        45,
+        95,
         "edit the file of a live site, and grow it to ha",
         (
             Step(
@@ -266,7 +266,7 @@ ALIASES = {"upgrade": "upgrades", "update": "upgrades", "cache": "cached"}
 # Each begins with an empty lab. A part that changes the target for good comes after those that share it.
 SUITES = {
     "lab": ("certify-lab", "incidents", "neighbours", "rebuild", "hosts"),
-    "ha": ("edits", "certify-ha"),
+    "ha": ("certify-ha",),
     "cached": ("stampede", "certify-cached", "each-machine", "page-cache"),
     "load": ("capacity",),
     "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
@@ -275,6 +275,7 @@ SUITES = {
     "slow-mutations": ("sabotage-drills",),
     "false-alarms": ("quiet",),
     "builds": ("interruptions",),
+    "changes": ("edits",),
     "healing": ("repairs",),
     "releases": ("upgrades", "takeover"),
     "existing": ("predictions", "own-files", "home", "remedies"),
