@@ -48,9 +48,14 @@ class ConditionRow:
     hit_ratio: float | None = None
 
     @property
+    def is_known(self) -> bool:
+        """False if the search stopped before any rate met the objective twice; `holds` is then 0, but not measured."""
+        return self.whole or bool(self.holds)
+
+    @property
     def capacity(self) -> str:
         """The rate `holds` as text."""
-        return f"{'at least ' if self.at_least else ''}{self.holds:.1f}"
+        return f"{'at least ' if self.at_least else ''}{self.holds:.1f}" if self.is_known else "unknown"
 
     @property
     def name(self) -> str:
@@ -86,12 +91,17 @@ def summarize_conditions(result: CapacityResult) -> list[ConditionRow]:
 
 def describe_capacity(row: ConditionRow) -> str:
     """One condition's result in a sentence."""
-    limit = f"{row.fails:.1f} do not ({row.limit})" if row.fails is not None else "no tested rate missed it"
+    if row.is_known:
+        text = f"{row.capacity} visitors per second meet the objective, "
+        text += "no tested rate missed it" if row.fails is None else f"{row.fails:.1f} do not ({row.limit})"
+    else:
+        text = "the capacity is unknown, because no rate has met the objective twice"
+        text += "" if row.fails is None else f"; {row.fails:.1f} visitors per second miss it ({row.limit})"
     if row.undelivered is not None:
-        limit += f"; the generator could not send {row.undelivered:.1f}"
+        text += f"; the generator could not send {row.undelivered:.1f}"
     if row.traffic is Traffic.MIX and row.hit_ratio is not None:
-        limit += f"; {row.hit_ratio:.0%} of the requests got a stored response"
-    return f"{row.name}: {row.capacity} visitors per second meet the objective, {limit}"
+        text += f"; {row.hit_ratio:.0%} of the requests got a stored response"
+    return f"{row.name}: {text}"
 
 
 def describe_unfinished(result: CapacityResult) -> str:
@@ -154,7 +164,7 @@ def convert_to_csv(result: CapacityResult) -> str:
 def render_page(result: CapacityResult) -> str:
     """The report as an HTML page."""
     conditions = summarize_conditions(result)
-    so_far = f"{conditions[0].capacity} arrivals per second" if conditions else "no results"
+    so_far = f"{conditions[0].capacity} arrivals per second" if conditions and conditions[0].is_known else "no results"
     if conditions and conditions[0].traffic:
         first = [row for row in conditions if row.condition == conditions[0].condition]
         so_far = f"Arrivals per second: {', '.join(f'{row.capacity} for {row.traffic}' for row in first)}"

@@ -449,6 +449,21 @@ def test_capacity_report_is_written_again_from_stored_results(
     assert ("Incomplete: interrupted" in (tmp_path / report.PAGE).read_text()) is bool(incomplete)
 
 
+@pytest.mark.parametrize(
+    ("misses", "ending"), [([""], "twice\n"), (["slow"] * 2, "twice; 4.0 visitors per second miss it (slow)\n")]
+)
+def test_search_that_stops_before_a_rate_is_confirmed_reports_no_capacity_of_zero(tmp_path, misses, ending):
+    trial = create_search().trials[0]
+    trials = tuple(trial.model_copy(update={"rate": 4.0, "misses": text}) for text in misses)
+    search = CapacitySearch(condition="all is well", trials=trials, whole=False)
+    result = CliRunner().invoke(app, ["report", str(write_capacity_result(tmp_path, search, incomplete="interrupted"))])
+    assert result.exit_code == 3
+    assert f"(incomplete): the capacity is unknown, because no rate has met the objective {ending}" in result.output
+    page = (tmp_path / report.PAGE).read_text()
+    assert "interrupted; so far no results" in page
+    assert "(incomplete)</td><td>unknown</td>" in page
+
+
 def test_invalid_capacity_file_is_one_clear_message(tmp_path: Path) -> None:
     (tmp_path / "capacity.json").write_text('{"header": 3}')
     result = CliRunner().invoke(app, ["report", str(tmp_path)])
