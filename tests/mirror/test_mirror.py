@@ -263,6 +263,11 @@ def test_packages_have_only_dependencies_of_upstream() -> None:
     assert depends["kubelet"] == required | {"init-system-helpers"}  # the latter for the script after installation
 
 
+def test_kubelet_package_creates_the_folders_of_upstream() -> None:
+    (kubelet,) = (package for package in PACKAGES if package.name == "kubelet")
+    assert {"etc/kubernetes/manifests", "var/lib/kubelet"} <= {path.rpartition("/")[0] for path in kubelet.files}
+
+
 def test_served_registry_is_read_only(tmp_path: Path) -> None:
     config = json.loads(json.dumps(registry_config(tmp_path, "127.0.0.1:1", read_only=True)))
     assert config["storage"]["maintenance"]["readonly"]["enabled"] is True

@@ -113,6 +113,9 @@ PACKAGES = (
         files={
             "usr/lib/systemd/system/kubelet.service": KUBELET_UNIT,
             "etc/default/kubelet": "KUBELET_EXTRA_ARGS=\n",
+            # As upstream's package. Without the folder, a worker's kubelet logs an error every second.
+            "etc/kubernetes/manifests/.kubelet-keep": "",
+            "var/lib/kubelet/.kubelet-keep": "",
         },
         depends=(
             "iptables (>= 1.4.21)",
