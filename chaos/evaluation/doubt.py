@@ -86,7 +86,7 @@ def _find_shortages(history: History) -> Iterator[Doubt]:
     for field in pressure.SHORTAGES if is_shared else [pressure.STEAL]:
         for run in pressure.group_shortages(own, field):
             span = run[0].began_s, run[-1].at_s
-            yield Doubt(*span, pressure.describe_pressure(run, field) + pressure.describe_busiest(samples, *span))
+            yield Doubt(*span, pressure.describe_pressure(run, field) + pressure.describe_cpu_use(samples, *span))
 
 
 def _find_steal_of_format_3(history: History) -> Iterator[Doubt]:

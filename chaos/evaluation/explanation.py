@@ -72,7 +72,7 @@ def _list_shortages(history: History, span: tuple[float, float]) -> Iterator[str
     own, is_shared = groups.pop("", []), any(sample.machine and sample.is_local for sample in samples)
     for field in pressure.SHORTAGES:
         if (is_shared or field == pressure.STEAL) and pressure.is_short(own, field):
-            yield pressure.describe_pressure(own, field) + pressure.describe_busiest(samples, *span)
+            yield pressure.describe_pressure(own, field) + pressure.describe_cpu_use(samples, *span)
         elif short := {
             name: pressure.average(its, field) for name, its in groups.items() if pressure.is_short(its, field)
         }:

@@ -56,8 +56,11 @@ def describe_pressure(samples: Sequence[Pressure], field: str) -> str:
     return f"{SHORTAGES[field][0]} {average(samples, field):.0f} % on {samples[0].machine or 'this computer'}"
 
 
-def describe_busiest(samples: Sequence[Pressure], began_s: float, ended_s: float) -> str:
-    """Of the machines that run on this computer, the one that used most CPU time, as a suffix; empty without one."""
-    groups = group_by_machine([one for one in samples if one.machine and one.is_local], began_s, ended_s)
+def describe_cpu_use(samples: Sequence[Pressure], began_s: float, ended_s: float) -> str:
+    """The speed of this computer, and the machine on it that used most CPU time, as a suffix; empty without either."""
+    groups = group_by_machine([one for one in samples if one.is_local], began_s, ended_s)
+    speed = average(groups.pop("", []), "speed_percent")
     cores, name = max(((average(own, "cores_used"), name) for name, own in groups.items()), default=(0.0, ""))
-    return f" (busiest: {name}, {cores:.2f} cores)" if cores else ""
+    facts = [f"cores at {speed:.0f} % of the reference speed"] if speed else []
+    facts += [f"busiest: {name}, {cores:.2f} cores"] if cores else []
+    return f" ({'; '.join(facts)})" if facts else ""

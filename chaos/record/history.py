@@ -149,7 +149,8 @@ class Pressure(Event):
     """The load of a machine, or without a name of this computer, since `began_s`; None if its kernel has no figure.
 
     `is_local`: it runs on this computer's kernel. Waits are shares of the time, from /proc/pressure: some task waited
-    for a processor; all tasks waited for a disk, or for memory.
+    for a processor; all tasks waited for a disk, or for memory. Only this computer has `speed_percent`: that of one
+    core at `at_s`, of a reference core's.
     """
 
     kind: Literal["pressure"] = "pressure"
@@ -163,6 +164,7 @@ class Pressure(Event):
     cpu_wait_percent: int | None = None
     io_wait_percent: int | None = None
     memory_wait_percent: int | None = None
+    speed_percent: int | None = None
 
 
 class Phase(Event):

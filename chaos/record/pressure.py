@@ -14,6 +14,7 @@ from pathlib import Path
 
 from chaos.record.history import Pressure
 from common import background
+from common.core_speed import measure_core_speed
 from provisioning.clients.ssh import Unreachable
 from provisioning.existing.session import AnySession
 
@@ -119,11 +120,13 @@ def record_pressure(commands: Mapping[str, Sequence[str]], record: Record) -> It
 
 
 def _follow_this_computer(record: Record, stop: threading.Event) -> None:
+    """With its speed: other virtual machines can slow a core down, and no counter of the kernel shows that."""
     last, has_stopped = read_this_computer(), False
     while not has_stopped:
         has_stopped = stop.wait(INTERVAL_S)
         earlier, last = last, read_this_computer()
-        record(last.since(earlier))
+        speed_percent = round(100 * measure_core_speed()) or None
+        record(last.since(earlier).model_copy(update={"speed_percent": speed_percent}))
 
 
 def _follow_machine(name: str, command: Sequence[str], record: Record, stop: threading.Event, after_s: float) -> None:

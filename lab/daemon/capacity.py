@@ -1,22 +1,18 @@
 """Estimates whether this computer has the CPU time for the drills of an environment.
 
-Computers are compared in reference cores: one of them takes REFERENCE_S for `_work`, as a virtual core of an
-AMD EPYC with 2.45 GHz does with Debian 12's Python while all of its cores are busy.
+Computers are compared in the reference cores of `common.core_speed`.
 """
 
-import json
 import os
 import statistics
-import time
-import zlib
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from common.core_speed import measure_core_speed
 from environments.model import Environment
 from environments.roles import Role
 
-REFERENCE_S = 0.008
 ROUNDS = 75
 # A virtual core has this part of its best speed while another machine uses the other thread of the physical one. That
 # comes and goes for minutes, so a short measurement may miss it, and the kernel does not count it as stolen time.
@@ -48,33 +44,16 @@ class Processors:
 
 
 def measure_processors() -> Processors:
-    """Measure for about a second, on all cores at once: two virtual cores may be threads of one.
-
-    It counts CPU time, so other programs change the result little.
-    """
+    """Measure for about a second, on all cores at once: two virtual cores may be threads of one."""
     count = len(os.sched_getaffinity(0))
     with ProcessPoolExecutor(count) as pool:
-        speeds = [REFERENCE_S / one_s for took_s in pool.map(_time_work_s, [ROUNDS] * count) for one_s in took_s]
+        speeds = [speed for of_core in pool.map(_measure_speeds, [ROUNDS] * count) for speed in of_core]
     is_virtual = "hypervisor" in Path("/proc/cpuinfo").read_text().split()
     return Processors(count, statistics.median(speeds), SHARED_CORE * max(speeds) if is_virtual else None)
 
 
-def _time_work_s(rounds: int) -> list[float]:
-    took_s = []
-    for _ in range(rounds):
-        began_s = time.thread_time()
-        _work()
-        took_s.append(time.thread_time() - began_s)
-    return took_s
-
-
-def _work() -> None:
-    """Allocate, parse and compress, as servers do."""
-    rows = [{"name": f"pod-{number * 7919 % 10_007}", "ports": [number, 80]} for number in range(300)]
-    for _ in range(10):
-        text = json.dumps(rows)
-        rows = json.loads(text)
-        zlib.compress(text.encode())
+def _measure_speeds(rounds: int) -> list[float]:
+    return [measure_core_speed() for _ in range(rounds)]
 
 
 def estimate_cores(environment: Environment) -> float:

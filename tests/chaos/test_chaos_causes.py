@@ -1,5 +1,6 @@
 """What a drill records about causes, when that is a doubt, and how its result names it."""
 
+import itertools
 import json
 import os
 import subprocess
@@ -14,6 +15,7 @@ from chaos.evaluation.report import build_verdict, format_result
 from chaos.record import logs, pressure, services
 from chaos.record.history import LOGS, Aborted, History, Phase, Pressure, ProbeResult, StateChange
 from chaos.record.probe import ApiProbe, PageProbe, UrlProbe, run_probe
+from common import core_speed
 from common.cdn import explain_stored
 from common.poll import poll
 from common.verdict import Verdict
@@ -38,6 +40,9 @@ def sample(machine="", span=(60, 70), **values):
     ("own", "is_local", "reason"),
     [
         (sample(cpu_wait_percent=95), True, "CPU wait 95 % on this computer (busiest: a, 1.50 cores), from 60.0 to 70"),
+        (sample(cpu_wait_percent=95, speed_percent=52), True, "(cores at 52 % of the reference speed; busiest: a, 1"),
+        (sample(steal_percent=20, speed_percent=52), False, "computer (cores at 52 % of the reference speed), from"),
+        (sample(speed_percent=10), True, ""),
         (sample(io_wait_percent=25), True, "disk wait 25 %"),
         (sample(memory_wait_percent=25), True, "memory wait 25 %"),
         (sample(steal_percent=20), False, "CPU steal 20 %"),
@@ -161,6 +166,17 @@ def test_pressure_is_the_growth_of_the_counters():
 
     expected = {"cores_used": 0.5, "busy_percent": 80, "steal_percent": 30, "cpu_wait_percent": 75}
     assert read(2).since(read(1), "a") == sample("a", (2, 4), io_wait_percent=10, **expected)
+
+
+@pytest.mark.parametrize(("references", "speed_percent"), [(2, 50), (0.5, 200), (0, None)])
+def test_speed_of_this_computer_is_sampled(monkeypatch, references, speed_percent):
+    clock = itertools.count(step=references * core_speed.REFERENCE_S)
+    monkeypatch.setattr(core_speed.time, "thread_time", lambda: next(clock))
+    samples = []
+    with pressure.record_pressure({}, samples.append):
+        pass
+    poll("a sample", lambda: samples, timeout_s=30, interval_s=0.05)
+    assert {one.speed_percent for one in samples} == {speed_percent}
 
 
 def test_machines_are_sampled_and_a_refused_login_is_not_repeated(monkeypatch, tmp_path):
