@@ -75,7 +75,7 @@ def write_certificate(root, **changes):
 def test_suites_fit_two_hours_and_run_each_part_once():
     assert max(sum(PARTS[name].minutes for name in names) for names in SUITES.values()) <= 120
     names = [name for names in SUITES.values() for name in names]
-    assert sorted(names) == sorted(PARTS.keys() - {"sabotage", "faults"})  # two suites share the tests of each
+    assert sorted(names) == sorted(PARTS.keys() - {"sabotage", "faults", "quiet"})  # two suites share the tests of each
     assert not SUITES.keys() & PARTS.keys()
 
 

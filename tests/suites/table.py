@@ -42,6 +42,7 @@ ON_CACHED = "--env cached --chaos cached"
 BUILD_CACHED = Step("python -m haproof build --env cached")
 INTERRUPTIONS = Step("pytest -x tests/target/test_interruptions.py")
 REPAIRS = Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py")
+QUIET = "python -m tests.sabotage.quiet --chaos lab"
 WITH_PLUGINS = {"HAPROOF_PLUGINS": "{PLUGINS}"}
 FOLDERS = {"SITE": "docs/import.md", "PLUGINS": "docs/plugins.md"}  # with the pages that describe them
 
@@ -168,10 +169,14 @@ _PARTS = (
     Part("sabotage-drills", 115, "disruptive scenarios must notice mutations", (select_mutations("slow_mutation"),)),
     Part(
         "quiet",
-        120,
+        170,
         "test a healthy site ten times; nothing may fail",
-        (Step("python -m tests.sabotage.quiet --chaos lab"),),
+        (Step(QUIET),),
     ),
+    Part(
+        "quiet-calm", 85, "test a healthy site five times; nothing may fail", (Step(f"{QUIET} --runs 5 --load calm"),)
+    ),
+    Part("quiet-busy", 100, "the same, while all processors are busy", (Step(f"{QUIET} --runs 5 --load busy"),)),
     Part(
         "upgrades",
         65,
@@ -273,7 +278,8 @@ SUITES = {
     "outages": ("ruler", "drills"),
     "mutations": ("sabotage-checks",),
     "slow-mutations": ("sabotage-drills",),
-    "false-alarms": ("quiet",),
+    "false-alarms": ("quiet-calm",),
+    "busy-false-alarms": ("quiet-busy",),
     "builds": ("interruptions",),
     "changes": ("edits",),
     "healing": ("repairs",),

@@ -1,8 +1,8 @@
 """Look for false alarms: run all scenarios several times on a healthy target; none may fail.
 
-Builds the target, takes a snapshot, and rolls back to it before each run. During every second run all processors of
-this machine are busy. After an interruption, runs without a false alarm are not repeated for the same code. Exit
-code 1: a scenario failed; 2: a run was not possible.
+Builds the target, takes a snapshot, and rolls back to it before each run. By default, all processors of this machine
+are busy during every second run. After an interruption, runs without a false alarm are not repeated for the same code.
+Exit code 1: a scenario failed; 2: a run was not possible.
 """
 
 import argparse
@@ -10,8 +10,9 @@ import multiprocessing
 import os
 import sys
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import cycle, islice
 
 from rich.console import Console
 
@@ -52,6 +53,9 @@ def calm() -> Iterator[None]:
     yield
 
 
+LOADS = {"calm": calm, "busy": busy}
+
+
 def select_scenarios(tags: set[str], *, has_page_cache: bool = False) -> tuple[str, ...]:
     """Return the names of the scenarios with one of these tags: acceptance, disruptive, drill."""
     names = (name for name, its_tags in SCENARIOS.items() if its_tags & tags)
@@ -66,6 +70,7 @@ def main() -> int:
         "--chaos", default="", metavar="NAME", help="repeat the environment's name to confirm that it may be disrupted"
     )
     parser.add_argument("--runs", type=int, default=RUNS, help=f"number of runs (default: {RUNS})")
+    parser.add_argument("--load", choices=LOADS, help="state of the processors in all runs (default: both, in turn)")
     parser.add_argument(
         "--manner",
         action="append",
@@ -77,29 +82,37 @@ def main() -> int:
     try:
         harness = prepare_harness(arguments.env, arguments.chaos, ProgressPrinter(Console(stderr=True)), snapshot=True)
         scenarios = select_scenarios(tags, has_page_cache=bool(harness.environment.page_cache))
-        return run_repeatedly(harness, scenarios, arguments.runs, PassedTests(ROOT))
+        loads = [arguments.load] if arguments.load else list(LOADS)
+        return run_repeatedly(harness, scenarios, arguments.runs, PassedTests(ROOT), loads)
     except (ScenariosNotRun, *PREPARATION_ERRORS) as error:
         sys.stderr.write(f"{error}\n")
         return NOT_RUN
 
 
-def run_repeatedly(harness: MutationHarness, scenarios: Collection[str], runs: int, passed: PassedTests) -> int:
+def run_repeatedly(
+    harness: MutationHarness,
+    scenarios: Collection[str],
+    runs: int,
+    passed: PassedTests,
+    loads: Sequence[str] = tuple(LOADS),
+) -> int:
     """Run the scenarios `runs` times, print one line for each run, and return the exit code; raises ScenariosNotRun."""
-    failed_runs, names = 0, [f"quiet run {number} of {len(scenarios)} scenarios" for number in range(1, runs + 1)]
-    for number, name in enumerate(names, start=1):
+    failed_runs, plan = 0, list(enumerate(islice(cycle(loads), runs), start=1))
+    names = [f"{load} run {number} of {len(scenarios)} scenarios" for number, load in plan]
+    for (number, load), name in zip(plan, names, strict=True):
         if name in passed.results:
             sys.stdout.write(f"run {number}: no false alarm in an earlier run of this code\n")
             continue
         harness.roll_back()
-        started_s, processor_load = time.monotonic(), busy if number % 2 == 0 else calm
-        with processor_load():
+        started_s = time.monotonic()
+        with LOADS[load]():
             findings = harness.run_scenarios(scenarios)
         false_alarms = {name: finding for name, finding in findings.items() if finding.verdict not in ACCEPTED_VERDICTS}
         failed_runs += bool(false_alarms)
         if not false_alarms:
             passed.add(name)
         summary = "; ".join(f"{name}: {f.verdict} {f.reason}" for name, f in false_alarms.items()) or "no false alarm"
-        duration_s, load = time.monotonic() - started_s, processor_load.__name__
+        duration_s = time.monotonic() - started_s
         sys.stdout.write(f"run {number} ({load}), {len(findings)} scenarios in {duration_s:.0f} s: {summary}\n")
         sys.stdout.flush()
     passed.forget(names)
