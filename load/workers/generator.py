@@ -473,6 +473,7 @@ class Coordinator:
         load_s = duration_s(self._plan.segments)
         deadline_s = load_s + self._plan.timeout_s + GRACE_S + 10
         began_s = printed_s = time.monotonic()
+        draining = False
         while len(self._done) < self._plan.workers and not self._stop_reason:
             gevent.sleep(0.1)
             elapsed_s = time.monotonic() - began_s
@@ -480,9 +481,14 @@ class Coordinator:
                 self.stop("lost the connection to a worker")
             elif elapsed_s > deadline_s:
                 self.stop("the workers did not finish in time")
-            elif time.monotonic() - printed_s >= 1:
+            elif not draining and time.monotonic() - printed_s >= 1:
                 printed_s = time.monotonic()
-                self._print_progress(min(elapsed_s, load_s), load_s)
+                draining = round(elapsed_s) > round(load_s)
+                if draining:
+                    sys.stderr.write(f"waiting up to {self._plan.timeout_s + GRACE_S:.0f} s for the last visits\n")
+                    sys.stderr.flush()
+                else:
+                    self._print_progress(elapsed_s, load_s)
 
     def _print_progress(self, elapsed_s: float, load_s: float) -> None:
         overall = self._counters.overall

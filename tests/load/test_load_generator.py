@@ -188,6 +188,17 @@ def test_endless_visit_is_stopped_and_counted_as_failed(tmp_path: Path) -> None:
     assert summary.percentiles_ms[50.0] > 5000
 
 
+def test_progress_ends_with_the_load_and_says_once_that_it_waits(tmp_path: Path) -> None:
+    printed: list[str] = []
+    with site() as server:
+        segments = build_segments(Shape.CONSTANT, 5, 2)
+        run(create_plan(url(server, "/drip"), segments=segments, timeout_s=1), HEADER, tmp_path / "run", printed.append)
+    *progress, last = printed
+    assert last == "waiting up to 6 s for the last visits"
+    seconds = [line.split("   0 requests")[0].strip() for line in progress]
+    assert seconds in (["1 of 2 s", "2 of 2 s"], ["1 of 2 s"], ["2 of 2 s"], [])  # a busy computer skips lines
+
+
 def test_visitor_who_still_reads_a_page_at_the_end_counts_as_sent() -> None:
     """The site has responded to all requests of this visitor; the generator delayed none."""
     with site() as server:
