@@ -1,5 +1,6 @@
 """The summary of a load test: whether it is valid, and whether it met the objective."""
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from environments.model import Objective
 from load.results.record import INVALID_SHARE, VISIT, AnyLine, End, RecordHeader, RequestTotals, Second, histogram
 
 PERCENTILES = (50.0, 90.0, 95.0, 99.0, 99.9)
+DECIMALS_MAX = 6
 
 
 def compute_percentiles_ms(latencies: HdrHistogram, percentiles: Sequence[float]) -> list[float]:
@@ -104,9 +106,21 @@ class LoadSummary:
     def misses(self, objective: Objective) -> str:
         """How the run misses the objective, or an empty string."""
         if self.failed_share > objective.failed_max:
-            return f"{self.failed_share:.1%} of requests failed, limit {objective.failed_max:.1%}"
-        p95_ms = self.percentiles_ms[95.0]
-        return f"p95 is {p95_ms:.0f} ms, limit {objective.p95_ms:g} ms" if p95_ms > objective.p95_ms else ""
+            failed, limit = _format_excess(100 * self.failed_share, 100 * objective.failed_max, decimals=1)
+            return f"{failed}% of requests failed, limit {limit}%"
+        if (p95_ms := self.percentiles_ms[95.0]) > objective.p95_ms:
+            p95, limit = _format_excess(p95_ms, objective.p95_ms, decimals=0)
+            return f"p95 is {p95} ms, limit {limit} ms"
+        return ""
+
+
+def _format_excess(value: float, limit: float, *, decimals: int) -> tuple[str, str]:
+    """Both numbers, with more decimals if rounding would change the limit or hide that the value exceeds it."""
+    while decimals < DECIMALS_MAX and not (
+        math.isclose(round(limit, decimals), limit) and round(value, decimals) > round(limit, decimals)
+    ):
+        decimals += 1
+    return f"{value:.{decimals}f}", f"{limit:.{decimals}f}"
 
 
 def summarize_record(lines: Sequence[AnyLine]) -> LoadSummary:

@@ -8,6 +8,7 @@ import re
 from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,7 +19,7 @@ from pydantic import ValidationError
 from typer.testing import CliRunner
 
 from environments.load import find_environment, load_environment
-from environments.model import Visit
+from environments.model import Objective, Visit
 from load.__main__ import app
 from load.capacity import report as capacity_report
 from load.capacity import search as capacity
@@ -28,7 +29,7 @@ from load.capacity.sizing import count_copies, estimate_sizes, find_saturation_p
 from load.plan import Plan
 from load.results import report
 from load.results.machine_load import MachineLoad, describe_bottleneck, summarize_machine_load
-from load.results.objective import compute_percentiles_ms, summarize_record
+from load.results.objective import LoadSummary, compute_percentiles_ms, summarize_record
 from load.results.record import (
     LINE,
     VISIT,
@@ -174,6 +175,22 @@ def test_percentiles_equal_those_of_hdrhistogram(latencies_us: list[int], percen
         assert compute_percentiles_ms(latencies, percentiles) == [
             latencies.get_value_at_percentile(p) / 1000 for p in percentiles
         ]
+
+
+@pytest.mark.parametrize(
+    ("failed", "objective", "expected"),
+    [
+        (55, Objective(p95_ms=2000), "1.01% of requests failed, limit 1.00%"),
+        (1, Objective(p95_ms=2000, failed_max=0), "0.02% of requests failed, limit 0.00%"),
+        (55, Objective(p95_ms=2000, failed_max=0.0005), "1.01% of requests failed, limit 0.05%"),
+        (55, Objective(p95_ms=2000, failed_max=0.007), "1.0% of requests failed, limit 0.7%"),
+        (0, Objective(p95_ms=1000), "p95 is 1000.4 ms, limit 1000.0 ms"),
+        (0, Objective(p95_ms=2.5), "p95 is 1000.4 ms, limit 2.5 ms"),
+    ],
+)
+def test_rounding_does_not_hide_a_missed_objective(failed, objective, expected):
+    summary = SimpleNamespace(failed_share=failed / 5432, percentiles_ms={95.0: 1000.447})
+    assert LoadSummary.misses(summary, objective) == expected
 
 
 @pytest.mark.parametrize(
