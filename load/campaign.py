@@ -11,10 +11,12 @@ from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 
+from kubernetes.client.exceptions import ApiException
 from pydantic import ValidationError
 
 from chaos.faults.journal import HealFailed
 from chaos.record.ledger import PREFIX
+from chaos.state import UNREACHABLE_ERRORS
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotTested
 from environments.model import Environment, Visit
@@ -262,11 +264,15 @@ def search_capacity(
         incomplete = ""
         try:
             for condition in conditions:
+                if outage := CONDITIONS[condition]:
+                    say(f"{condition}: the first trial starts {outage.settled_s:g} s after the power cut")
                 with keep_condition(session, options.env, condition, seed):
                     for traffic in kinds:
                         limit = _search(trials, condition, start, traffic)
                         incomplete = incomplete or limit
-        except (InvalidTrial, *EXPECTED_ERRORS) as error:
+        except ApiException as error:  # its own message has all headers of the response
+            incomplete = f"the Kubernetes API returned {error.status} {error.reason}"
+        except (InvalidTrial, *EXPECTED_ERRORS, *UNREACHABLE_ERRORS) as error:
             incomplete = describe_error(error)
         except KeyboardInterrupt:
             incomplete = INTERRUPTED

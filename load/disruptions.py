@@ -13,14 +13,14 @@ from chaos.faults.kinds import KINDS, FaultTarget
 from chaos.faults.selection import select_machines
 from chaos.state import TargetState
 from common.interrupts import raising_discarded_interrupts
-from common.poll import NotYet, poll
+from common.poll import DeadlineExceeded, NotYet, poll
 from load.results.record import EventMark, describe_error
 from load.run import LoadNotStarted
-from provisioning.actions.site import unready_replicas
+from provisioning.actions.site import SiteRunning, unready_replicas
 from provisioning.session import Session
 
 NO_FAULT = "all is well"
-HEALTHY_TIMEOUT_S = 600
+HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 600, 2.0
 # Kubernetes marks the node NotReady after 50 s. It replaces the node's replica 300 s later (the default toleration of
 # node.kubernetes.io/unreachable), and that one needs a minute to start. Then two replicas share a machine, so the site
 # can serve less than before. The trials measure that capacity, not the failover.
@@ -46,7 +46,7 @@ CONDITIONS: Mapping[str, MachineOutage | None] = {
 def keep_condition(session: Session, env: str, condition: str, seed: int) -> Iterator[None]:
     """Keep a condition while the block runs, and undo it afterwards, even if this process dies.
 
-    Raises LoadNotStarted if the target is not healthy at first, and the errors of injecting and healing.
+    Raises LoadNotStarted if the target does not become healthy first, and the errors of injecting and healing.
     """
     outage = CONDITIONS[condition]
     with keep_outage(session, env, outage, seed) if outage else nullcontext():
@@ -59,10 +59,10 @@ def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) ->
     target = TargetState(session)
     try:
         with raising_discarded_interrupts():
-            target.check_healthy()
+            _wait_until_healthy(target)  # a search ends with an overload, which can make Pods and nodes unready
             roles = target.roles()
-    except NotYet as error:
-        raise LoadNotStarted(f"the target is not healthy, so no machine was powered off: {error}") from error
+    except DeadlineExceeded as error:
+        raise LoadNotStarted(f"the target is not healthy, so no machine was powered off: {error.last_state}") from error
     (machine,) = select_machines(outage.target, roles, seed)
     kind, journal = KINDS["power cut"], Journal(session.state.journal_file)
     pending_heals = [PendingHeal(kind.name, machine.vmid)]
@@ -76,7 +76,16 @@ def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) ->
         finally:
             with raising_discarded_interrupts():
                 journal.heal(session, pending_heals)
-                poll("a healthy target", target.check_healthy, timeout_s=HEALTHY_TIMEOUT_S, interval_s=2)
+                _wait_until_healthy(target)
+                # Kubernetes never moves a replica back: the next search, and the site, would lack a worker.
+                replicas = SiteRunning(session.cluster, HEALTHY_TIMEOUT_S)
+                if replicas.pending():
+                    replicas.apply()
+
+
+def _wait_until_healthy(target: TargetState) -> None:
+    check = raising_discarded_interrupts()(target.check_healthy)  # Ctrl-C ends the wait at once
+    poll("a healthy target", check, timeout_s=HEALTHY_TIMEOUT_S, interval_s=CHECK_INTERVAL_S)
 
 
 @dataclass

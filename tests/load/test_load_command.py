@@ -10,8 +10,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from kubernetes.client.exceptions import ApiException
 from typer.testing import CliRunner, Result
 
+from chaos.state import UnreadableResponse
 from common.poll import DeadlineExceeded
 from environments.model import Objective
 from load import __main__ as command
@@ -450,14 +452,22 @@ def test_report_of_a_degraded_trial_names_the_condition(
         assert (f"{search.condition}: from 0.0 s to 30.0 s" in (folder / report.PAGE).read_text()) is degraded
 
 
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        (DeadlineExceeded("a healthy target", 600, "nodes: srvk8s-worker01 NotReady"), "srvk8s-worker01 NotReady"),
+        (ApiException(503, "Service Unavailable"), "the Kubernetes API returned 503 Service Unavailable"),
+        (UnreadableResponse("unreadable response: KeyError"), "unreadable response: KeyError"),
+    ],
+)
 def test_results_are_kept_if_the_target_stays_unhealthy_after_a_power_cut(
-    session: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    session: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: Exception, message: str
 ) -> None:
     @contextmanager
     def keep_condition(_session: Any, _env: str, condition: str, _seed: int) -> Iterator[None]:
         yield
         if condition != disruptions.NO_FAULT:
-            raise DeadlineExceeded("a healthy target", 600, "nodes: srvk8s-worker01 NotReady")
+            raise error
 
     monkeypatch.setattr(campaign, "keep_condition", keep_condition)
     monkeypatch.setattr(campaign, "run", FakeGenerator(lambda _: (count_one_minute(slow_s=3), End())))
@@ -465,7 +475,7 @@ def test_results_are_kept_if_the_target_stays_unhealthy_after_a_power_cut(
     with site() as server:
         arguments = ["--start", "0.5", "--to", url(server), "--out", str(tmp_path / "run")]
         result = run_command("capacity", "--degraded", "--chaos", "lab", *arguments)
-    assert (result.exit_code, "srvk8s-worker01 NotReady" in result.output) == (3, True)
+    assert (result.exit_code, message in result.output) == (3, True)
     assert [search.condition for search in CapacityResult.read(tmp_path / "run").searched] == [
         "all is well",
         "a worker is down",

@@ -52,6 +52,7 @@ def test_interrupt_around_a_power_cut_ends_the_search_and_heals(moment, expected
     monkeypatch.setattr(disruptions, "Journal", lambda _: calls)
     monkeypatch.setattr(disruptions, "KINDS", {"power cut": calls})
     monkeypatch.setattr(disruptions, "PendingHeal", mock.Mock())
+    monkeypatch.setattr(disruptions, "SiteRunning", mock.Mock())
     monkeypatch.setattr(disruptions, "start_healer", mock.MagicMock())
     monkeypatch.setattr(disruptions, "select_machines", lambda *_: LAB.machines[:1])
     outage = disruptions.MachineOutage("data node", settled_s=0)
