@@ -285,11 +285,23 @@ class DnsSpread:
         )
         return [pod for pod in listed.items if pod.spec.node_name and not pod.metadata.deletion_timestamp]
 
+    def _count_replicas(self) -> int:
+        listed = self.cluster.apps.list_namespaced_deployment(
+            "kube-system", label_selector=DNS_LABEL, _request_timeout=REQUEST_TIMEOUT_S
+        )
+        return sum(deployment.spec.replicas for deployment in listed.items)
+
     def pending(self) -> Sequence[str]:
-        """A line for each Pod to recreate on another machine."""
+        """A line for each Pod to recreate on another machine, or one while Pods wait for a node.
+
+        In a new cluster, they wait until the first node is Ready, and then all go there.
+        """
         if not self.cluster.exists():
             return ["recreate a Pod of CoreDNS after other nodes have joined"]
-        return [f"move {pod.metadata.name} off {pod.spec.node_name}" for pod in select_surplus_pods(self._pods())]
+        pods = self._pods()
+        if len(pods) < 2 <= self._count_replicas():
+            return ["wait until the Pods of CoreDNS are scheduled, and spread them"]
+        return [f"move {pod.metadata.name} off {pod.spec.node_name}" for pod in select_surplus_pods(pods)]
 
     def apply(self) -> None:
         """Delete all Pods but one; the Deployment replaces them. One Pod stays, so that DNS works during the change.
@@ -303,13 +315,18 @@ class DnsSpread:
             if len(ready := [node.metadata.name for node in nodes if accepts_dns_pods(node)]) < 2:
                 raise NotYet(f"only {', '.join(ready) or 'none'}; see why: kubectl describe nodes")
 
+        def replace_surplus_pods() -> None:
+            if len(pods := self._pods()) < 2:
+                raise NotYet(f"found {len(pods)}; see why: kubectl -n kube-system get events")
+            replace_pods(self.cluster.core, select_surplus_pods(pods))
+
         def require_spread_pods() -> None:
             nodes = {pod.spec.node_name for pod in self._pods()}
             if len(nodes) < 2:
                 raise NotYet(f"on {', '.join(nodes) or 'none'}; see which nodes take new Pods: kubectl get nodes")
 
         retry_until_done("two nodes that take Pods of CoreDNS", require_two_nodes, timeout_s=READY_TIMEOUT_S)
-        replace_pods(self.cluster.core, select_surplus_pods(self._pods()))
+        retry_until_done("two scheduled Pods of CoreDNS", replace_surplus_pods, timeout_s=READY_TIMEOUT_S)
         retry_until_done("CoreDNS on several machines", require_spread_pods, timeout_s=READY_TIMEOUT_S)
 
 

@@ -464,13 +464,20 @@ def create_node(name: str, taint: str = "") -> client.V1Node:
     return client.V1Node(metadata=client.V1ObjectMeta(name=name), spec=client.V1NodeSpec(taints=taints))
 
 
+def create_dns_cluster(replicas):
+    cluster, deployment = mock.Mock(), mock.Mock()
+    deployment.spec.replicas = replicas
+    cluster.apps.list_namespaced_deployment.return_value.items = [deployment]
+    cluster.core.list_node.return_value.items = [create_node("master01"), create_node("worker01")]
+    return cluster
+
+
 @pytest.mark.parametrize(
     ("pods", "deleted"),
     [
         ([create_dns_pod("a", "master01"), create_dns_pod("b", "master01")], ["b"]),
         ([create_dns_pod("a", "master01"), create_dns_pod("b", "worker01")], []),
         ([create_dns_pod("a", "master01")], []),
-        ([create_dns_pod("a", "master01"), create_dns_pod("b", None)], []),
         (
             [
                 create_dns_pod("a", "master01"),
@@ -480,11 +487,11 @@ def create_node(name: str, taint: str = "") -> client.V1Node:
             ["b"],
         ),
     ],
-    ids=["same node", "spread", "one Pod", "one not scheduled", "Pod on other node terminates"],
+    ids=["same node", "spread", "one Pod", "Pod on other node terminates"],
 )
 def test_dns_pods_are_spread_if_all_run_on_one_node(pods: list[client.V1Pod], deleted: list[str]) -> None:
     """One Pod stays. The build first waits for a second node, and then until the replacement Pods are scheduled."""
-    cluster = mock.Mock()
+    cluster = create_dns_cluster(replicas=min(len(pods), 2))
     new_node = create_node("worker02", "node.kubernetes.io/not-ready")
     control_plane = create_node("master01", "node-role.kubernetes.io/control-plane")
     cluster.core.list_node.side_effect = [
@@ -508,6 +515,33 @@ def test_dns_pods_are_spread_if_all_run_on_one_node(pods: list[client.V1Pod], de
     assert [call.args[0] for call in cluster.core.delete_namespaced_pod.call_args_list] == deleted
     assert cluster.core.list_namespaced_pod.call_count == (4 if deleted else 1)
     assert node_lists_before_deletion == [2 for _ in deleted]
+
+
+@pytest.mark.parametrize(
+    "at_first",
+    [{}, {"a": None, "b": None}, {"a": "master01"}, {"a": "master01", "b": None}],
+    ids=["none created", "none scheduled", "one created", "one scheduled"],
+)
+@pytest.mark.parametrize(("second_node", "deleted"), [("master01", ["b"]), ("worker01", [])])
+def test_dns_pods_are_spread_if_they_are_scheduled_late(at_first, second_node, deleted):
+    cluster = create_dns_cluster(replicas=2)
+    cluster.core.list_namespaced_pod.side_effect = [
+        mock.Mock(items=[create_dns_pod(name, node) for name, node in nodes.items()])
+        for nodes in (at_first, at_first, {"a": "master01", "b": second_node}, {"a": "master01", "c": "worker01"})
+    ]
+    action = DnsSpread(cluster)
+    assert action.pending() == ["wait until the Pods of CoreDNS are scheduled, and spread them"]
+    action.apply()
+    assert [call.args[0] for call in cluster.core.delete_namespaced_pod.call_args_list] == deleted
+
+
+def test_build_fails_and_keeps_the_only_dns_pod_if_no_other_is_scheduled(monkeypatch):
+    monkeypatch.setattr("provisioning.actions.addons.READY_TIMEOUT_S", 0)
+    cluster = create_dns_cluster(replicas=2)
+    cluster.core.list_namespaced_pod.return_value.items = [create_dns_pod("a", "master01"), create_dns_pod("b", None)]
+    with pytest.raises(ActionFailed, match=r"two scheduled Pods of CoreDNS.*found 1; see why"):
+        DnsSpread(cluster).apply()
+    cluster.core.delete_namespaced_pod.assert_not_called()
 
 
 def create_metallb_pod(name: str, waiting: str | None = None, owner: str = "DaemonSet") -> client.V1Pod:
