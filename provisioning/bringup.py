@@ -18,6 +18,7 @@ from provisioning.actions.addons import (
     keep_address_steady,
 )
 from provisioning.actions.control_plane import ControlPlaneConfigured
+from provisioning.actions.drain import NodesUncordoned, has_one_worker
 from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, NodesJoined, Progress
 from provisioning.actions.kubelet import KubeletsConfigured
 from provisioning.actions.machines import MachineContext, TemplateMade, list_creation_actions
@@ -139,6 +140,8 @@ def create_actions(
         NodesJoined(kubeadm, Role.WORKER, "workers joined"),
         WorkersLabelled(cluster),
         MachinesRemoved(survey, cluster, (site,), address_cleanup),
+        # The following actions wait for Pods that no other node can take.
+        *((NodesUncordoned(cluster),) if has_one_worker(environment) else ()),
         DnsSpread(cluster),
         ManifestApplied(
             cluster,

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 
 from kubernetes import client
@@ -9,12 +10,25 @@ from kubernetes.client.exceptions import ApiException
 from requests import codes
 
 from common.poll import NotYet
+from environments.model import Environment, Machine
+from environments.roles import Role
 from provisioning.actions.addons import retry_until_done
 from provisioning.clients.kubernetes import CONTROLLER_MANAGER, REQUEST_TIMEOUT_S, Cluster
 
 CORDONED = "haproof/cordoned"  # annotation by which a build finds nodes that an interrupted build left cordoned
 MIRROR = "kubernetes.io/config.mirror"  # annotation of static Pods
 DRAIN_TIMEOUT_S = 300
+
+
+def has_one_worker(environment: Environment) -> bool:
+    """Whether all replicas of the site run on one node, so that its drain takes the site down."""
+    return len(environment.with_role(Role.WORKER)) == 1
+
+
+def can_spare(environment: Environment, node: Machine) -> bool:
+    """Whether the cluster can be healthy while `node` is drained: the site needs a worker, and CoreDNS two nodes."""
+    others = [machine.role for machine in environment.cluster_machines if machine != node]
+    return Role.WORKER in others and len(others) > 1
 
 
 def cordon(cluster: Cluster, node: str) -> None:
@@ -36,6 +50,22 @@ def uncordon_all(cluster: Cluster) -> None:
     body = {"metadata": {"annotations": {CORDONED: None}}, "spec": {"unschedulable": None}}
     for name in list_cordoned(cluster):
         cluster.core.patch_node(name, body, _request_timeout=REQUEST_TIMEOUT_S)
+
+
+@dataclass(frozen=True)
+class NodesUncordoned:
+    """Uncordons the nodes that an interrupted build has left cordoned."""
+
+    cluster: Cluster
+    name: str = "nodes uncordoned"
+
+    def pending(self) -> Sequence[str]:
+        """A line for each such node."""
+        return [f"uncordon {name}" for name in list_cordoned(self.cluster)] if self.cluster.exists() else []
+
+    def apply(self) -> None:
+        """Let them take Pods again."""
+        uncordon_all(self.cluster)
 
 
 def select_evictable(pods: Sequence[client.V1Pod]) -> list[client.V1Pod]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
 from provisioning.action import Action, Interruption
-from provisioning.actions.drain import list_cordoned, uncordon_all
+from provisioning.actions.drain import NodesUncordoned, has_one_worker, uncordon_all
 from provisioning.actions.machines import BOOT_TIMEOUT_S, COPY_TIMEOUT_S
 from provisioning.actions.rolling import Rollout, restart_order
 from provisioning.clients.kubernetes import Cluster
@@ -27,7 +27,9 @@ def format_restart(environment: Environment, machine: Machine, reasons: Sequence
         effect = "no site"
     if machine.role is Role.NDB_DATA and environment.ndb.replicas == 1:
         effect, seconds = "no database", 60
-    if machine.role is Role.WORKER and environment.wordpress.replicas == 1:
+    if machine.role is Role.WORKER and has_one_worker(environment):
+        effect, seconds = "no site", 60
+    elif machine.role is Role.WORKER and environment.wordpress.replicas == 1:
         effect, seconds = "no site while its Pod moves,", 30  # the line goes on: “for about 30 s”
     return Interruption(step, effect, seconds) if seconds else f"{step}; {effect}"
 
@@ -88,10 +90,9 @@ class MachinesRestarted:
 
     def pending(self) -> Sequence[str]:
         """A line for each machine, with the reason and what visitors notice."""
-        cordoned = list_cordoned(self.cluster) if self.cluster.exists() else []
         return [
             *(format_restart(self.survey.environment, *restart) for restart in self._find_reasons().items()),
-            *(f"uncordon {name}" for name in cordoned),
+            *NodesUncordoned(self.cluster).pending(),
         ]
 
     def apply(self) -> None:

@@ -12,7 +12,7 @@ from environments.model import Machine
 from environments.roles import ROLES, Role
 from provisioning.action import Action, ActionFailed
 from provisioning.actions.addons import retry_until_done
-from provisioning.actions.drain import drain, uncordon_all
+from provisioning.actions.drain import can_spare, drain, uncordon_all
 from provisioning.actions.machines import BOOT_TIMEOUT_S
 from provisioning.actions.site import replace_stale_pods
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
@@ -112,9 +112,10 @@ class Rollout:
                 action.apply()
 
     def drain(self, machine: Machine) -> None:
-        """Move the Pods of a node to others, and wait until they run there."""
+        """Evict the Pods of a node. If other nodes can take its place, wait until they have."""
         drain(self.cluster, machine.name)
-        self.recover()
+        if can_spare(self.survey.environment, machine):
+            self.recover()
 
     def restart(self, machine: Machine, timeout_s: float = BOOT_TIMEOUT_S) -> None:
         """Restart a machine, and wait until it serves again; `timeout_s` is for its boot."""

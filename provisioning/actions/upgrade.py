@@ -9,6 +9,7 @@ import yaml
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import Action, ActionFailed, Interruption
+from provisioning.actions.drain import has_one_worker
 from provisioning.actions.rolling import APT, Rollout
 from provisioning.backup.declared import back_up_now
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
@@ -74,7 +75,10 @@ class KubernetesUpgraded:
         upgrade = f"finish the upgrade to {wanted}" if oldest == wanted else f"upgrade Kubernetes {oldest} to {wanted}"
         if not environment.backup:
             upgrade += " without a backup, as the file has no [backup]"
-        effect = "each replica of the site moves, and there is no way back"
+        effect = "each replica of the site moves"
+        if has_one_worker(environment):
+            effect = "no site while the only worker is drained"
+        effect += ", and there is no way back"
         return [Interruption(upgrade, effect), *(["back up the site"] if environment.backup else []), *steps]
 
     def apply(self) -> None:

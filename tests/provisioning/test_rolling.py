@@ -20,9 +20,11 @@ from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
 from provisioning.actions import addons, drain, rolling
 from provisioning.actions.kubeadm import select_newer_tags
+from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import CommandsEnded, Rollout, Watch, outlive_runner
 from provisioning.actions.system_updates import LIST, RESTART_DUE, MachinesUpdated, describe_updates
 from provisioning.actions.upgrade import RELEASE, KubernetesUpgraded, remove_image_tags
+from provisioning.bringup import create_actions
 from provisioning.target.edits import check_version
 from provisioning.target.survey import parse
 from tests.support.leases import create_lease
@@ -166,6 +168,57 @@ def test_nothing_is_drained_without_a_leader_unless_none_is_elected(monkeypatch)
     cluster.environment = mock.Mock(**{"kubernetes.controller_manager": {"leader-elect": "false"}})
     drain.drain(cluster, WORKERS[0].name)
     assert cluster.core.patch_node.called
+
+
+def shrink(masters, workers):
+    removed = (*MASTERS[masters:], *WORKERS[workers:])
+    return declare("1.37", machines=tuple(machine for machine in SUPPORTED.machines if machine not in removed))
+
+
+@pytest.mark.parametrize(
+    ("masters", "workers", "node", "waits"),
+    [
+        (1, 1, WORKERS[0], False),
+        (2, 1, WORKERS[0], False),
+        (1, 1, MASTERS[0], False),
+        (2, 1, MASTERS[0], True),
+        (1, 2, MASTERS[0], True),
+        (1, 2, WORKERS[0], True),
+    ],
+)
+def test_drain_waits_only_for_pods_that_other_nodes_can_take(masters, workers, node, waits):
+    target, recovery = Target(shrink(masters, workers), {}), mock.Mock()
+    rollout = Rollout(target.survey, target.cluster, (recovery,))
+    rollout.drain(node)
+    assert target.cluster.core.patch_node.called
+    assert recovery.apply.call_count == waits
+    rollout.await_return(node)
+    assert recovery.apply.call_count == waits + 1
+
+
+@pytest.mark.parametrize(("workers", "is_outage"), [(1, True), (2, False)])
+def test_plans_name_the_outage_of_the_only_worker_with_several_replicas(workers, is_outage):
+    environment = shrink(2, workers)
+    restart = format_restart(environment, WORKERS[0], ["cores 2 → 4"])
+    upgrade = KubernetesUpgraded(Target(environment, create_disks()).rollout).pending()[0]
+    assert [isinstance(restart, Interruption), "no site" in restart, "no site" in upgrade] == [is_outage] * 3
+
+
+def test_next_build_uncordons_the_only_worker_before_it_waits_for_pods():
+    with mock.patch("provisioning.bringup.ProxmoxClient"), mock.patch("provisioning.bringup.Cluster") as cluster:
+        actions = create_actions(shrink(1, 1).model_copy(update={"edge": None}), mock.MagicMock())
+    names = [action.name for action in actions]
+    place, core = names.index("nodes uncordoned"), cluster.return_value.core
+    assert place < min(map(names.index, ("cluster DNS spread", "cluster ready", "site running")))
+    core.list_node.return_value.items = [
+        SimpleNamespace(metadata=SimpleNamespace(name=name, annotations=annotations))
+        for name, annotations in (("master", None), ("worker", {drain.CORDONED: "yes"}))
+    ]
+    assert actions[place].pending() == ["uncordon worker"]
+    actions[place].apply()
+    assert [(call.args[0], call.args[1]["spec"]) for call in core.patch_node.call_args_list] == [
+        ("worker", {"unschedulable": None})
+    ]
 
 
 def test_nothing_is_upgraded_if_the_backup_fails():

@@ -104,6 +104,14 @@ def test_second_site_with_same_name_does_not_change_first_site(
     public_scenarios = [scenario for scenario in record.scenarios if {"edge", "acceptance"} <= {*scenario.tags}]
     assert {scenario.reason for scenario in public_scenarios} == {NO_EDGE}
 
+    say("the second site restarts its only worker")
+    worker = 'role = "worker"\ncores = 2\nmemory_mib = '
+    neighbour.file.write_text(neighbour.file.read_text().replace(f"{worker}2048", f"{worker}2304"))
+    assert neighbour.run("provisioning", "--yes") == 0
+    (machine,) = load_environment(neighbour.file).with_role(Role.WORKER)
+    options = lab_target.hypervisor.call("get", f"qemu/{machine.vmid}/pending")
+    assert [str(option["value"]) for option in options if option["key"] == "memory"] == ["2304"]
+
     results: list[str] = []
     with ThreadPoolExecutor(1) as pool:
         removal = pool.submit(neighbour.remove)
