@@ -90,10 +90,10 @@ class MachinesRestarted:
 
     def pending(self) -> Sequence[str]:
         """A line for each machine, with the reason and what visitors notice."""
-        return [
-            *(format_restart(self.survey.environment, *restart) for restart in self._find_reasons().items()),
-            *NodesUncordoned(self.cluster).pending(),
-        ]
+        environment = self.survey.environment
+        restarts = [format_restart(environment, *restart) for restart in self._find_reasons().items()]
+        # With one worker, an earlier action uncordons the nodes.
+        return restarts if has_one_worker(environment) else [*restarts, *NodesUncordoned(self.cluster).pending()]
 
     def apply(self) -> None:
         """Restart them one by one; raises ActionFailed if the services of a machine are not back in time."""

@@ -221,6 +221,17 @@ def test_next_build_uncordons_the_only_worker_before_it_waits_for_pods():
     ]
 
 
+@pytest.mark.parametrize("workers", [1, 2])
+def test_plan_lists_a_node_that_was_left_cordoned_once(workers):
+    with mock.patch("provisioning.bringup.ProxmoxClient"), mock.patch("provisioning.bringup.Cluster") as cluster:
+        actions = create_actions(shrink(1, workers).model_copy(update={"edge": None}), mock.MagicMock())
+    node = SimpleNamespace(metadata=SimpleNamespace(name="worker", annotations={drain.CORDONED: "yes"}))
+    cluster.return_value.core.list_node.return_value.items = [node]
+    with mock.patch("provisioning.target.survey.Survey.running", return_value=[]):
+        plans = [action.pending() for action in actions if action.name in ("nodes uncordoned", "machines restarted")]
+    assert [line for lines in plans for line in lines] == ["uncordon worker"]
+
+
 def test_nothing_is_upgraded_if_the_backup_fails():
     target = Target(declare("1.37"), create_disks())
     with (
