@@ -70,7 +70,7 @@ _PARTS = (
     ),
     Part(
         "neighbours",
-        15,
+        25,
         "build and remove a second site of the same name",
         (Step("pytest tests/target/test_neighbours.py --chaos lab"),),
     ),
