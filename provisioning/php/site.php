@@ -18,6 +18,9 @@ if ($haproof_is_inside && getenv('HAPROOF_NODE') && strpos($_SERVER['HTTP_USER_A
 
 define('DISALLOW_FILE_EDIT', true);
 define('DISABLE_WP_CRON', true); // scheduler.php starts scheduled work, and no visitor waits for that
+if (defined('DOING_CRON')) {
+    require_once __DIR__ . '/scheduled-posts.php';
+}
 if (setting('internet_access')) {
     define('WP_AUTO_UPDATE_CORE', 'minor');
 } else {

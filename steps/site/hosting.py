@@ -91,10 +91,10 @@ def schedule_post(replica_shell: ReplicaShell, leftovers_deleted: None) -> Itera
 @then("it is published although no page is requested")
 def is_published(scheduled_post: int, target: Session) -> None:
     """Reads the database only."""
-    posts = f"`{target.environment.wordpress.database}`.wp_posts"
+    database = f"`{target.environment.wordpress.database}`"
 
     def has_status_publish() -> bool:
-        rows = target.database.query(f"SELECT post_status FROM {posts} WHERE ID = {scheduled_post}")
+        rows = target.database.query(f"SELECT post_status FROM {database}.wp_posts WHERE ID = {scheduled_post}")
         if rows != [("publish",)]:
             raise NotYet(f"the status {rows[0][0]}" if rows else "no such post")
         return True
@@ -102,8 +102,11 @@ def is_published(scheduled_post: int, target: Session) -> None:
     try:
         poll("the scheduled post", has_status_publish, timeout_s=PUBLISHED_TIMEOUT_S, interval_s=1)
     except DeadlineExceeded as error:
+        events = target.database.query(f"SELECT option_value FROM {database}.wp_options WHERE option_name = 'cron'")
+        has_event = any(f'"args";a:1:{{i:0;i:{scheduled_post};}}' in row[0] for row in events)
+        cause = "its event has not run" if has_event else "WordPress has no event for it"
         raise AssertionError(
-            f"expected the post to be published within {PUBLISHED_TIMEOUT_S} s, found {error.last_state}"
+            f"expected the post to be published within {PUBLISHED_TIMEOUT_S} s, found {error.last_state}: {cause}"
         ) from error
 
 

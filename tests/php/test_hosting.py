@@ -3,11 +3,13 @@
 import email
 import email.policy
 import os
+import time
 from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
 
+from common.poll import poll
 from load.workers.visit import COMMENT_MARK
 from provisioning.actions import updates
 from provisioning.actions.site import create_manifests
@@ -104,17 +106,67 @@ def test_session_files_are_not_served(site, files):
     assert visitor.request("GET", f"/{path}").status_code == 403
 
 
-def test_scheduled_post_scenario(site, shell, container, monkeypatch):
-    target = SimpleNamespace(environment=site.environment, database=SimpleNamespace(query=lambda sql: list(query(sql))))
-    schedule = contextmanager(hosting.schedule_post)
+@pytest.fixture
+def target(site):
+    return SimpleNamespace(environment=site.environment, database=SimpleNamespace(query=lambda sql: list(query(sql))))
+
+
+schedule = contextmanager(hosting.schedule_post)
+
+
+def run_in_wordpress(shell, code):
+    return shell.run("php", "-r", f"$_SERVER['HTTP_HOST'] = '127.0.0.100'; require '/var/www/html/wp-load.php'; {code}")
+
+
+def test_scheduled_post_scenario(site, shell, container, target, monkeypatch):
     with schedule(shell, None) as post:
         hosting.is_published(post, target)
     assert not query(f"SELECT 1 FROM wp_posts WHERE ID = {post}")
     site.replace(command=None)
     monkeypatch.setattr(hosting, "PUBLISHED_TIMEOUT_S", 13)
-    with schedule(shell, None) as post, pytest.raises(AssertionError, match="found the status future"):
+    with schedule(shell, None) as post, pytest.raises(AssertionError, match="status future: its event has not run"):
         hosting.is_published(post, target)
     assert "publish_future_post" not in query("SELECT option_value FROM wp_options WHERE option_name = 'cron'")[0][0]
+    monkeypatch.setattr(hosting, "PUBLISHED_TIMEOUT_S", 0)
+    with schedule(shell, None) as post:
+        run_in_wordpress(shell, "wp_unschedule_hook('publish_future_post');")
+        with pytest.raises(AssertionError, match="status future: WordPress has no event for it"):
+            hosting.is_published(post, target)
+
+
+def test_post_that_is_scheduled_while_other_events_run_is_published(site, shell, target):
+    """After the first event, wp-cron.php stores the list of events that it has read at its start."""
+    running = site.volume / "running"
+    wait = "touch(ABSPATH . 'running'); for ($i = 0; $i < 300 && glob(ABSPATH . 'running'); $i++) usleep(100000);"
+    with site.plugin(f"add_action('first', function () {{ {wait} }});"):
+        run_in_wordpress(shell, "foreach (['first', 'second'] as $hook) wp_schedule_single_event(time(), $hook);")
+        poll("the first event", running.exists, timeout_s=90)
+        with schedule(shell, None) as post:
+            running.unlink()
+            hosting.is_published(post, target)
+
+
+@pytest.mark.parametrize(
+    ("status", "due_s", "plugin", "is_restored"),
+    [
+        ("future", 1800, "", True),
+        ("future", -3600, "", True),
+        ("future", -2 * 86400, "", False),
+        ("draft", 1800, "", False),
+        ("future", 1800, "add_action('init', fn() => remove_action('future_post', '_future_post_hook', 5));", False),
+    ],
+)
+def test_which_scheduled_posts_get_their_event_back(site, shell, container, status, due_s, plugin, is_restored):
+    site.replace(command=None)
+    due = int(time.time()) + due_s
+    date = time.strftime("%F %T", time.gmtime(due))
+    with site.plugin(plugin), schedule(shell, None) as post:
+        values = f"post_type = 'post', post_status = '{status}', post_date_gmt = '{date}'"
+        query(f"UPDATE wp_posts SET {values} WHERE ID = {post}")
+        run_in_wordpress(shell, "wp_unschedule_hook('publish_future_post');")
+        assert site.visit().request("GET", "/wp-cron.php").ok
+        event = run_in_wordpress(shell, f"echo wp_next_scheduled('publish_future_post', [{post}]);")
+    assert event == (str(due) if is_restored else "")
 
 
 @pytest.fixture
