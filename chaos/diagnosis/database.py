@@ -30,6 +30,19 @@ SELECT 'table', IFNULL(parent_fq_name, fq_name),
     SUM(fixed_elem_alloc_bytes + var_elem_alloc_bytes + hash_index_alloc_bytes) DIV COUNT(DISTINCT node_id)
     FROM ndbinfo.memory_per_fragment GROUP BY 2;
 """
+# Every client occupies root's free connection until MySQL has refused it, so visitors make some attempts fail.
+ATTEMPTS_MAX = 50
+RUN_QUERIES = f"""
+sql=$(cat); exec 3>&1
+for _ in $(seq {ATTEMPTS_MAX}); do
+    error=$(printf %s "$sql" | timeout {QUERIES_TIMEOUT_S} {MYSQL_COMMAND} --force --unbuffered 2>&1 >&3) && break
+    case $error in
+    *"ERROR {ER.CON_COUNT_ERROR} "*) error="root cannot connect either: $error"; sleep 0.02 ;;
+    *) error=$(printf '%s\\n' "$error"; journalctl -u mysql -n 20 --since -10min --no-pager -q -o cat); break ;;
+    esac
+done
+printf %s "$error" >&2
+"""
 
 
 @dataclass(frozen=True)
@@ -62,10 +75,7 @@ class Server:
 def read_server(database: Database) -> Server | None:
     """The state of an SQL node; None if the site uses another one. Raises Unreachable."""
     script = (
-        f"ip -o address | grep -qF ' {database.address}/' || exit 9; "
-        f"timeout {QUERIES_TIMEOUT_S} {MYSQL_COMMAND} --force --unbuffered || "
-        "journalctl -u mysql -n 20 --since -10min --no-pager -q -o cat >&2; "
-        f"{READ_CONFIGURED} 2> /dev/null; true"
+        f"ip -o address | grep -qF ' {database.address}/' || exit 9; {RUN_QUERIES}{READ_CONFIGURED} 2> /dev/null; true"
     )
     result = database.shell.run(database.machine, script, stdin=QUERY + QUERIES)
     return None if result.exit_code == 9 else parse_server(database.machine, result.stdout, result.stderr)
@@ -152,6 +162,8 @@ class DatabaseError:
         for setting in self.server.changed:
             if setting.name.endswith("_connections") and setting.configured.isdecimal():
                 commands += self._set(setting.name, setting.configured)
+        if commands and self.probe.number == ER.CON_COUNT_ERROR:
+            evidence.append("repeat a command that gets the same error: visitors compete for root's connection")
         return replace(cause, commands=commands, evidence=tuple(evidence))
 
     def _add_memory(self, cause: Cause) -> Cause:

@@ -13,13 +13,14 @@ from rich.console import Console
 from chaos.diagnosis import checks as status
 from chaos.diagnosis import trace as tracing
 from chaos.diagnosis.cause import CRASHING, Cause, MachineReport, SiteState, Trace
-from chaos.diagnosis.database import parse_server
+from chaos.diagnosis.database import ATTEMPTS_MAX, parse_server, read_server
 from chaos.diagnosis.network import parse_node
 from chaos.diagnosis.output import show
 from chaos.diagnosis.replicas import parse_replicas
 from chaos.diagnosis.trace import Tracer
 from chaos.state import HEALTHY_STATE
 from environments.roles import Role
+from provisioning.clients.ssh import CommandResult
 from provisioning.target import manual
 from tests.chaos.test_chaos_fault import ENVIRONMENT, create_target
 from tests.chaos.test_chaos_status import HEALTHY, UNREACHABLE, analyze, change_checks, power_off
@@ -128,6 +129,36 @@ def test_only_idle_connections_of_the_largest_holder_are_killed(conclude):
     assert answer.sentence == "The site is down: the database on srvdbm-sql01: error 1040, Too many connections."
     assert answer.evidence[0].startswith("report@10.0.0.9 has 2 idle connections")
     assert [command.split(" | ")[0] for command in answer.commands] == ['echo "KILL 1; KILL 2"']
+    assert answer.evidence[-1].startswith("repeat a command that gets the same error")
+
+
+@pytest.mark.parametrize(
+    ("number", "refusals", "errors"),
+    [
+        (1040, 0, ()),
+        (1040, 5, ()),
+        (1040, ATTEMPTS_MAX, ("root cannot connect either: ERROR 1040 (HY000)",)),
+        (2002, 1, ("ERROR 2002 (HY000)", "error in the log")),
+    ],
+)
+def test_only_a_server_without_a_free_connection_is_asked_again(tmp_path, number, refusals, errors):
+    programs = f"""
+        ip() {{ echo inet 192.0.2.1/24; }}; journalctl() {{ echo error in the log; }}
+        timeout() {{ shift; "$@"; }}; mysqld() {{ :; }}; find() {{ :; }}
+        mysql() {{
+            input=$(cat); echo >> attempts
+            [ $(wc -l < attempts) -gt {refusals} ] || {{ echo 'ERROR {number} (HY000)' >&2; return 1; }}
+            case $input in *@@max_connections*) printf 'setting\\tmax_connections\\t20\\n'; esac
+        }}
+    """
+
+    def run(_, script, stdin):
+        command = ["sh", "-c", programs + script]
+        done = subprocess.run(command, input=stdin, cwd=tmp_path, capture_output=True, text=True, check=True)
+        return CommandResult(done.returncode, done.stdout, done.stderr)
+
+    server = read_server(SimpleNamespace(address="192.0.2.1", machine=SQL_NODE, shell=SimpleNamespace(run=run)))
+    assert (server.settings, server.errors) == ({} if errors else {"max_connections": "20"}, errors)
 
 
 @pytest.mark.parametrize(
