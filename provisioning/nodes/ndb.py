@@ -12,6 +12,9 @@ from provisioning.nodes.texts import SQL_PACKAGES, connect_string, digest, membe
 
 CONFIG = "/etc/mysql/ndb-config.ini"
 SQL_CONFIG = "/etc/mysql/haproof.cnf"
+# A client that loses power keeps its connection and its locks: by default for two hours, or for 15 minutes if a
+# response was on its way. With these settings, Linux closes both kinds after about 100 s.
+DEAD_CLIENTS = {"tcp_keepalive_time": 60, "tcp_keepalive_intvl": 10, "tcp_keepalive_probes": 4, "tcp_retries2": 8}
 
 
 def prepare_management(job: Job, node: NodeJob) -> None:
@@ -36,6 +39,11 @@ def prepare_sql(job: Job, node: NodeJob) -> None:
     files.directory(
         name="create the SQL node's data directory", path="/var/lib/mysql", user="mysql", group="mysql", mode="750"
     )
+    for name, value in DEAD_CLIENTS.items():
+        key = f"net.ipv4.{name}"
+        server.sysctl(
+            name=f"set sysctl {key}", key=key, value=value, persist=True, persist_file="/etc/sysctl.d/mysql.conf"
+        )
     write_file("write the SQL node's configuration", SQL_CONFIG, config)
     unit("mysql", render("mysql.service.j2", config=SQL_CONFIG, digest=digest(config), **common(job, node)))
 

@@ -2,14 +2,17 @@
 
 import json
 import re
+import socket
 import subprocess
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
 import pytest
+from pymysql.constants import COMMAND
 
 from certificate.record import Record
+from chaos.record.services import _site_database
 from common.poll import NotYet, poll
 from environments.roles import Role
 from provisioning.action import ActionFailed
@@ -17,6 +20,7 @@ from tests.support.live_lab import ROOT, changed, run_haproof
 
 pytestmark = [pytest.mark.lab, pytest.mark.incidents]
 DOWN, REDUCED = "down", "reduced"
+IP_MINTTL = 21  # of <linux/in.h>
 THEME = "UPDATE wordpress.wp_options SET option_value = {} WHERE option_name IN ('template', 'stylesheet')"
 CONTENT = "SELECT (SELECT COUNT(*) FROM wordpress.wp_posts), (SELECT COUNT(*) FROM wordpress.wp_postmeta)"
 
@@ -80,7 +84,26 @@ def test_database_is_read_only(sql):
         assert_named_and_repaired(REDUCED, "editors cannot write: read_only is ON in the database on srvdbm-sql01")
 
 
-def test_idle_clients_hold_all_connections(on):
+def test_locks_of_clients_that_lost_power_are_released(lab_target, sql):
+    def list_held():
+        return [name for name in clients if sql(f"SELECT IS_FREE_LOCK('{name}')") == [("0",)]]
+
+    database = _site_database(lab_target.environment)
+    with ExitStack() as stack:
+        clients = {name: stack.enter_context(database.connect(10)) for name in ("alive", "idle", "waiting")}
+        for name, client in clients.items():
+            client.query(f"DO GET_LOCK('{name}', 0)")
+        clients["waiting"]._execute_command(COMMAND.COM_QUERY, "DO SLEEP(5)")
+        assert list_held() == [*clients]
+        for name in ("idle", "waiting"):  # from now on, Linux drops the server's packets without a reply
+            clients[name]._sock.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
+        poll("the release of two locks", lambda: list_held() == ["alive"], timeout_s=150, interval_s=2)
+
+
+def test_idle_clients_hold_all_connections(sql, on):
+    # One more, such as that of a worker in an earlier drill, would exceed the limit below and lock root out.
+    others = "SELECT id FROM information_schema.processlist WHERE command = 'Sleep'"
+    poll("no other idle connection", lambda: not sql(others), timeout_s=150, interval_s=2)
     change = (
         "systemd-run --quiet --collect --unit=incident sh -c \"seq 20 | xargs -P 20 -n 1 sh -c 'sleep 900 | mysql'\"; "
         "until [ $(mysql -N -e 'SHOW PROCESSLIST' | grep -c 'root.*Sleep') -ge 20 ]; do sleep 0.5; done; "
