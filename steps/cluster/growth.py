@@ -97,6 +97,21 @@ def remove_worker(environment: Environment, worker: Machine, hypervisor: Proxmox
     if worker.name in {node.metadata.name for node in cluster.core.list_node(_request_timeout=REQUEST_TIMEOUT_S).items}:
         cluster.core.delete_node(worker.name, _request_timeout=REQUEST_TIMEOUT_S)
     delete_vm(environment, worker, hypervisor)
+    delete_orphaned_pods(cluster, worker.name)
+
+
+def delete_orphaned_pods(cluster: Cluster, node: str) -> None:
+    """Delete the Pods of a node whose machine is gone; raises ApiException.
+
+    Kubernetes does that after up to 80 s. Until then, DaemonSets still count the node, so a Pod that was not yet Ready
+    would keep the next drill from starting.
+    """
+    on_node = f"spec.nodeName={node}"
+    pods = cluster.core.list_pod_for_all_namespaces(field_selector=on_node, _request_timeout=REQUEST_TIMEOUT_S).items
+    for namespace in sorted({pod.metadata.namespace for pod in pods}):
+        cluster.core.delete_collection_namespaced_pod(
+            namespace, field_selector=on_node, grace_period_seconds=0, _request_timeout=REQUEST_TIMEOUT_S
+        )
 
 
 def delete_vm(environment: Environment, machine: Machine, hypervisor: ProxmoxClient) -> None:

@@ -315,12 +315,27 @@ def test_extra_worker_is_removed_only_if_it_belongs_to_target(site: Site) -> Non
     site.build()
     hypervisor, cluster = ProxmoxClient(site.environment.hypervisor), mock.Mock()
     cluster.core.list_node.return_value.items = []
+    cluster.core.list_pod_for_all_namespaces.return_value.items = []
     last = site.environment.machines[-1]
     unknown = last.model_copy(update={"name": "worker-more"})
     remove_worker(site.environment, unknown, hypervisor, cluster)
     assert last.vmid in read_configs(site)
     remove_worker(site.environment, last, hypervisor, cluster)
     assert last.vmid not in read_configs(site)
+
+
+def test_extra_worker_leaves_no_pod_that_a_daemon_set_would_count(site: Site) -> None:
+    worker, cluster = site.environment.machines[-1], mock.Mock()
+    cluster.core.list_node.return_value.items = []
+    pods = [mock.Mock(metadata=mock.Mock(namespace=name)) for name in ("metallb-system", "kube-system", "kube-system")]
+    cluster.core.list_pod_for_all_namespaces.return_value.items = pods
+    remove_worker(site.environment, worker, ProxmoxClient(site.environment.hypervisor), cluster)
+    assert cluster.core.delete_collection_namespaced_pod.call_args_list == [
+        mock.call(
+            name, field_selector=f"spec.nodeName={worker.name}", grace_period_seconds=0, _request_timeout=mock.ANY
+        )
+        for name in ("kube-system", "metallb-system")
+    ]
 
 
 def test_only_build_that_creates_a_machine_expects_its_proof(site: Site) -> None:
