@@ -93,8 +93,8 @@ def test_locks_of_clients_that_lost_power_are_released(lab_target, sql):
         clients = {name: stack.enter_context(database.connect(10)) for name in ("alive", "idle", "waiting")}
         for name, client in clients.items():
             client.query(f"DO GET_LOCK('{name}', 0)")
-        clients["waiting"]._execute_command(COMMAND.COM_QUERY, "DO SLEEP(5)")
         assert list_held() == [*clients]
+        clients["waiting"]._execute_command(COMMAND.COM_QUERY, "DO SLEEP(5)")
         for name in ("idle", "waiting"):  # from now on, Linux drops the server's packets without a reply
             clients[name]._sock.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
         poll("the release of two locks", lambda: list_held() == ["alive"], timeout_s=150, interval_s=2)
