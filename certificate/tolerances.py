@@ -23,6 +23,9 @@ CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT = 80.0, 25.0
 # An overload of the processors goes on while they are so busy. The kernel's CPU wait is a mean of all processors, and
 # drops while the waiting tasks are queued on some of them.
 CPU_BUSY_MIN_PERCENT = 99.0
+# With the defaults of Kubernetes, an overload of this length fails three readiness probes. The replicas then get no
+# requests, which ends the overload, but they are Ready again only after their next probe.
+LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S = 30.0, 10.0
 # A probe that is sent later than this, and later than the next one is due, has not measured its time.
 PROBE_LATE_MAX_S = RESPONSE_MAX_S / 2
 # A page cache waits less than two seconds for WordPress before it serves an old page.
@@ -45,7 +48,8 @@ TOLERANCES = (
     f"at all, and failures after the first {HEAL_MAX_S:g} s of a repair or while the measuring computer had "
     f"{CPU_TAKEN_MIN_PERCENT:g} % of CPU steal. If the target runs on that computer, also failures at "
     f"{CPU_WAIT_MIN_PERCENT:g} % of CPU wait and then while the processors stay {CPU_BUSY_MIN_PERCENT:g} % busy, or at "
-    f"{STALL_MIN_PERCENT:g} % of disk or memory wait.",
+    f"{STALL_MIN_PERCENT:g} % of disk or memory wait; after {LONG_OVERLOAD_S:g} s or more of such an overload, also "
+    f"those of the next {OVERLOAD_RECOVERY_S:g} s.",
 )
 # Of a target with a page cache.
 CACHE_TOLERANCES = (

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from certificate.tolerances import HEAL_MAX_S, PROBE_LATE_MAX_S
+from certificate.tolerances import HEAL_MAX_S, LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S, PROBE_LATE_MAX_S
 from chaos.evaluation import pressure
 from chaos.evaluation.coverage import ONE_AT_A_TIME
 from chaos.evaluation.injected import InjectedFault
@@ -85,8 +85,10 @@ def _find_shortages(history: History) -> Iterator[Doubt]:
     is_shared = any(sample.machine and sample.is_local for sample in samples)
     for field in pressure.SHORTAGES if is_shared else [pressure.STEAL]:
         for run in pressure.group_shortages(own, field):
-            span = run[0].began_s, run[-1].at_s
-            yield Doubt(*span, pressure.describe_pressure(run, field) + pressure.describe_cpu_use(samples, *span))
+            began_s, ended_s = run[0].began_s, run[-1].at_s
+            why = pressure.describe_pressure(run, field) + pressure.describe_cpu_use(samples, began_s, ended_s)
+            recovery_s = OVERLOAD_RECOVERY_S if is_shared and ended_s - began_s >= LONG_OVERLOAD_S else 0.0
+            yield Doubt(began_s, ended_s + recovery_s, why)
 
 
 def _find_steal_of_format_3(history: History) -> Iterator[Doubt]:

@@ -26,9 +26,7 @@ def list_unrecovered(events: Iterable[Event], services: Collection[str], since_s
 def check_recovery(history: History, probes: Mapping[str, Sequence[ProbeResult]]) -> dict[str, Finding]:
     """A finding for each service that did not work at the end of a round; a round that was cut short has none."""
     findings: dict[str, Finding] = {}
-    for phase, following in pairwise(history.select(Phase)):
-        if phase.name != "afterwards":
-            continue
+    for phase, following in _list_ends_of_rounds(history):
         found = {
             service: finding
             for service in history.header.intervals_s
@@ -37,6 +35,21 @@ def check_recovery(history: History, probes: Mapping[str, Sequence[ProbeResult]]
         }
         findings |= {service: found[service] for service in _drop_moved(found)}
     return findings
+
+
+def locate_finding(
+    history: History, service: str, probes: Sequence[ProbeResult], finding: Finding
+) -> tuple[float, float]:
+    """The time in which `check_recovery` made this finding."""
+    return max(
+        (phase.at_s, following.at_s)
+        for phase, following in _list_ends_of_rounds(history)
+        if _check_service(service, probes, phase, following) == finding
+    )
+
+
+def _list_ends_of_rounds(history: History) -> list[tuple[Phase, Phase]]:
+    return [(phase, following) for phase, following in pairwise(history.select(Phase)) if phase.name == "afterwards"]
 
 
 def _check_service(service: str, probes: Sequence[ProbeResult], phase: Phase, following: Phase) -> Finding | None:

@@ -66,6 +66,14 @@ class ServiceRound:
         """The requests of this time."""
         return [probe for probe in self.probes if since_s <= probe.intended_s < before_s]
 
+    def list_slow_reads(self) -> list[tuple[float, float]]:
+        """From when until when readers waited too long for a stored page, if they are allowed no outage."""
+        if self.limit.service not in READERS or self.limit.seconds:
+            return []
+        sent = self.list_sent(self.faults[0].inject_began_s, self.next_s)
+        waits = [(probe.started_s, min(probe.ended_s, self.next_s)) for probe in sent if probe.ok]
+        return [(began_s, ended_s) for began_s, ended_s in waits if ended_s - began_s > STORED_PAGE_MAX_S]
+
 
 def scenario_is_kept(service: ServiceRound) -> Iterable[str]:
     """The owner's limit is for all outages together, whenever they happen.
@@ -139,11 +147,8 @@ def restart_is_taken_over(service: ServiceRound) -> Iterable[str]:
 
 def readers_do_not_wait(service: ServiceRound) -> Iterable[str]:
     """If all stored pages are late, there is no gap between responses, and so no outage."""
-    if service.limit.service not in READERS or service.limit.seconds:
-        return
-    sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
-    waits_s = [min(probe.ended_s, service.next_s) - probe.started_s for probe in sent if probe.ok]
-    if slow_s := [wait_s for wait_s in waits_s if wait_s > STORED_PAGE_MAX_S]:
+    if slow_s := [ended_s - began_s for began_s, ended_s in service.list_slow_reads()]:
+        sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
         yield f"{len(slow_s)} of {len(sent)} took up to {max(slow_s):.1f} s, {STORED_PAGE_MAX_S:g} s allowed"
 
 

@@ -1,7 +1,7 @@
 """Evaluates one service of a drill: its outages in each round against its limits, and whether it recovered."""
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from certificate.names import name_service
@@ -19,6 +19,7 @@ from chaos.evaluation.loss import (
     start_with_round,
 )
 from chaos.evaluation.outages import Outage, name_error
+from chaos.evaluation.recovery import locate_finding
 from chaos.evaluation.rules import ServiceRound, list_broken_rules
 from chaos.record.history import NOT_MOUNTED, History, ProbeResult, TimeLimit
 from chaos.record.scenario import read_scenario
@@ -35,8 +36,8 @@ class ServiceResult:
     `down_s` and `partial_s` are those of the round that lost most, and `allowed` is the longest limit. `rounds` has the
     loss and the limit of each. `restored_s`: the longest time from a fault, or from undoing it, until recovery.
     `forgiven` is the one of `outages` that is shown, but too short to count. `decisive` is the one with which the
-    service broke a rule. If the result is in doubt although the record has all requests, `unsent` has the times in
-    which they did not reach the target.
+    service broke a rule, or the time in which it did so without one. If the result is in doubt although the record has
+    all requests, `unsent` has the times in which they did not reach the target.
     """
 
     name: str
@@ -174,29 +175,52 @@ def _judge(service: str, measured: Measurements, outages: Sequence[Outage], limi
 def _find_decisive(
     service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]
 ) -> Outage | None:
-    """The first outage that breaks a rule together with those before it; the last one, if the recovery failed."""
+    """The first outage that breaks a rule together with those before it; or else, when the service failed."""
 
-    def is_broken(count: int) -> bool:
-        return bool(_find_broken_rule(service, measured, outages[:count], limits))
+    def find_broken(count: int) -> str:
+        return _find_broken_rule(service, measured, outages[:count], limits)
 
-    count = bisect_left(range(len(outages)), True, key=is_broken)
-    return outages[count - 1] if count else None
+    without_outages = find_broken(0)
+    count = bisect_left(range(len(outages) + 1), True, key=lambda count: find_broken(count) != without_outages)
+    if count <= len(outages):
+        return outages[count - 1]
+    if without_outages:
+        waits = (wait for one in _list_rounds(service, measured, (), limits) for wait in one.list_slow_reads())
+        return next((_mark_time(service, *wait) for wait in waits), None)
+    began_s, ended_s = locate_finding(
+        measured.history, service, measured.probes[service], measured.unrecovered[service]
+    )
+    during = [outage for outage in outages if outage.began_s < ended_s and began_s < outage.end_s(ended_s)]
+    return during[-1] if during else _mark_time(service, began_s, ended_s)
+
+
+def _mark_time(service: str, began_s: float, ended_s: float) -> Outage:
+    """Slow or old pages break a rule without a failed request. Causes and doubts are looked for in their time."""
+    return Outage(service, began_s, ended_s, error_s=0.0, total=False, requests=0, failed=0, errors=())
 
 
 def _find_broken_rule(
     service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]
 ) -> str:
     """The first rule that `outages` break in any round; empty if there is none."""
+    for one_round in _list_rounds(service, measured, outages, limits):
+        for message in list_broken_rules(one_round):
+            fault = one_round.faults[0]
+            which = f" ({fault.host or fault.label})" if one_round.limit.machine else ""
+            return f"{name_service(service)}: {message}{which}"
+    return ""
+
+
+def _list_rounds(
+    service: str, measured: Measurements, outages: Sequence[Outage], limits: Sequence[TimeLimit]
+) -> Iterator[ServiceRound]:
+    """Those in which the service has a limit."""
     history = measured.history
     for faults, next_s in group_rounds(measured.faults):
         if limit := _find_limit(faults, limits):
             probes, interval_s = measured.probes.get(service, ()), history.header.intervals_s[service]
             has_scenario = limit.promised_s is not None and bool(read_scenario(history))
-            one_round = ServiceRound(limit, faults, next_s, outages, probes, interval_s, history.ended_s, has_scenario)
-            for message in list_broken_rules(one_round):
-                which = f" ({faults[0].host or faults[0].label})" if limit.machine else ""
-                return f"{name_service(service)}: {message}{which}"
-    return ""
+            yield ServiceRound(limit, faults, next_s, outages, probes, interval_s, history.ended_s, has_scenario)
 
 
 def _find_limit(faults: Sequence[InjectedFault], limits: Sequence[TimeLimit]) -> TimeLimit | None:

@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock, patch
 
@@ -13,14 +14,14 @@ import pytest
 from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.report import build_verdict, format_result
 from chaos.record import logs, pressure, services
-from chaos.record.history import LOGS, Aborted, History, Phase, Pressure, ProbeResult, StateChange
+from chaos.record.history import LOGS, Aborted, History, Phase, Pressure, ProbeResult, StateChange, TimeLimit
 from chaos.record.probe import ApiProbe, PageProbe, UrlProbe, run_probe
 from common import core_speed
 from common.cdn import explain_stored
 from common.poll import poll
 from common.verdict import Verdict
 from provisioning.clients.ssh import Unreachable
-from tests.support.drill_records import PAGES, SITE, WITH_CACHE_S, Loss, create_record, evaluate, load
+from tests.support.drill_records import PAGES, READERS, SITE, WITH_CACHE_S, Loss, create_record, evaluate, load
 from tests.support.planned_records import built, judge
 from tests.support.served import run_server
 
@@ -71,6 +72,21 @@ def test_overload_lasts_until_the_processors_have_idle_time(before, busy, verdic
     assert evaluate(record(*samples, sample("a", is_local=True))).finding.verdict is verdict
 
 
+@pytest.mark.parametrize("shortage", ["cpu_wait_percent", "io_wait_percent", "steal_percent"])
+@pytest.mark.parametrize(
+    ("span", "is_local", "verdict"),
+    [
+        ((33, 63), True, Verdict.INCONCLUSIVE),
+        ((34, 63), True, Verdict.REFUTED),
+        ((20, 55), True, Verdict.REFUTED),
+        ((33, 63), False, Verdict.REFUTED),
+    ],
+)
+def test_target_needs_ten_seconds_to_recover_from_a_long_overload(shortage, span, is_local, verdict):
+    samples = sample(span=span, **{shortage: 99}), sample("a", is_local=is_local)
+    assert evaluate(record(*samples)).finding.verdict is verdict
+
+
 @pytest.mark.parametrize(
     ("losses", "verdict"), [((), Verdict.PROVEN), ((Loss(("write/post",), 5, 3, how="lost"),), Verdict.REFUTED)]
 )
@@ -102,6 +118,50 @@ def test_slow_repair_is_a_doubt_only_while_it_lasts(length_s, word):
     judged = judge(built("lab", "file-server-power").changed(heal_s=105, recovery_s=30), Loss(SITE, 0.2, length_s))
     assert judged.word == word
     assert ("it took 105 s to undo" in judged.text) is (word == "inconclusive")
+
+
+SLOW_READ = Loss(READERS, 19.9, 0.2, how="slow", delay_s=5)  # from 30 to 35 s of the record
+OLD_PAGE = ProbeResult(service="", intended_s=0, started_s=0, ended_s=0, cache="c", age_s=900)
+
+
+def evaluate_readers(losses, *overloads):
+    events = create_record("worker-power", losses, "cached", services=(*READERS, "write/post")).events
+    samples = [sample(span=span, steal_percent=50) for span in overloads]
+    samples += [sample(span=(ended_s, ended_s + 2), steal_percent=0) for _, ended_s in overloads]
+    return evaluate(History([*events, *samples]))
+
+
+def test_doubt_about_a_slow_stored_page_is_the_overload_of_its_own_time():
+    finding = evaluate_readers([SLOW_READ], (28, 38), (50, 80)).finding
+    assert finding.verdict is Verdict.INCONCLUSIVE
+    assert finding.reason.endswith("4 s allowed; but CPU steal 50 % on this computer, from 28.0 to 38.0 s")
+
+
+def test_overload_at_another_time_is_no_cause_of_a_slow_stored_page():
+    result = evaluate_readers([SLOW_READ], (50, 80))
+    assert result.finding.verdict is Verdict.REFUTED
+    assert result.cause == "not found; seen as responses after up to 5.0 s between 30 and 35 s"
+
+
+def test_slow_stored_page_does_not_hide_the_time_of_an_outage():
+    result = evaluate_readers([SLOW_READ, Loss(READERS, 40, 5)])
+    assert "no outage is allowed" in result.finding.reason
+    assert result.cause.endswith("HTTP 503 between 50 and 55 s")
+
+
+def test_cause_of_old_pages_is_from_the_end_of_the_round():
+    result = evaluate_readers([Loss(READERS, 50, inf, how="like", like=OLD_PAGE)], (20, 50))
+    assert "900 s old" in result.finding.reason
+    assert result.cause.startswith("not found;")
+    assert result.cause.endswith("between 87 and 90 s")
+
+
+def test_failed_recovery_is_not_explained_by_a_later_round():
+    losses = Loss(("nfs/read",), 390, 9.9, number=0), Loss(("nfs/read",), 1, 5, number=2)
+    history = create_record("hypervisor-lost", losses, "cluster", services=("nfs/read", "write/post"), round_s=400)
+    result = evaluate(History(event for event in history.events if not isinstance(event, TimeLimit)))
+    assert "when the target was healthy again" in result.finding.reason
+    assert result.cause.endswith("HTTP 503 between 400 and 410 s")
 
 
 def test_missing_probes_do_not_excuse_an_outage_at_another_time():
