@@ -87,8 +87,11 @@ def _find_shortages(history: History) -> Iterator[Doubt]:
         for run in pressure.group_shortages(own, field):
             began_s, ended_s = run[0].began_s, run[-1].at_s
             why = pressure.describe_pressure(run, field) + pressure.describe_cpu_use(samples, began_s, ended_s)
-            recovery_s = OVERLOAD_RECOVERY_S if is_shared and ended_s - began_s >= LONG_OVERLOAD_S else 0.0
-            yield Doubt(began_s, ended_s + recovery_s, why)
+            if is_shared and ended_s - began_s >= LONG_OVERLOAD_S:
+                if ended_s < history.ended_s:
+                    why += f" and up to {OVERLOAD_RECOVERY_S:g} s of recovery"
+                ended_s += OVERLOAD_RECOVERY_S
+            yield Doubt(began_s, ended_s, why)
 
 
 def _find_steal_of_format_3(history: History) -> Iterator[Doubt]:

@@ -9,6 +9,7 @@ from chaos.evaluation import pressure
 from chaos.evaluation.causes import find_causes
 from chaos.evaluation.loss import get_heal_s
 from chaos.evaluation.outages import Outage, name_error
+from chaos.evaluation.recovery import explain_old_pages
 from chaos.evaluation.service import Measurements
 from chaos.record.history import NO_RESPONSE, History, Pressure, ProbeResult, StateChange
 from chaos.services import ADDRESSES, API, READERS
@@ -80,7 +81,7 @@ def _list_shortages(history: History, span: tuple[float, float]) -> Iterator[str
 
 
 def _describe_requests(requests: Sequence[ProbeResult]) -> str:
-    """The two most frequent failures, each with the replica and the cache that answered."""
+    """The two most frequent failures, each with the replica and the cache that answered; or else, age or delay."""
     failures = Counter(
         name_error(one) + (one.replica and f" from {one.replica}") + (one.cache and f" through {one.cache}")
         for one in requests
@@ -88,4 +89,8 @@ def _describe_requests(requests: Sequence[ProbeResult]) -> str:
     )
     longest_s = max((one.ended_s - one.started_s for one in requests), default=0.0)
     counted = (f"{count} \N{MULTIPLICATION SIGN} {failure}" for failure, count in failures.most_common(2))
-    return " and ".join(counted) or f"responses after up to {longest_s:.1f} s"
+    if failures:
+        return " and ".join(counted)
+    if longest_s < RESPONSE_MAX_S and explain_old_pages(requests):
+        return f"pages up to {max(one.age_s for one in requests)} s old"
+    return f"responses after up to {longest_s:.1f} s"

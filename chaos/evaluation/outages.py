@@ -85,7 +85,7 @@ def measure_baseline(
         max(interval_s, median_s) if _waits_for_responses(service) else interval_s, median_s, max(latencies)
     )
     if len(within) < 0.5 * (ended_s - began_s) / baseline.interval_s or len(within) < 2:
-        raise NothingMeasured(f"{name_service(service)}: only {len(within)} probes before the first fault: too few")
+        raise NothingMeasured(f"{name_service(service)}: too few probes before the first fault ({len(within)})")
     down_s = ended_s - max(probe.ended_s for probe in within)
     if down_s > baseline.gap_max_s:
         raise NothingMeasured(f"{name_service(service)}: unavailable for {down_s:.1f} s before the first fault")

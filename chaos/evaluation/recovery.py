@@ -19,7 +19,7 @@ def list_unrecovered(events: Iterable[Event], services: Collection[str], since_s
     probes = group_by_service(events, services)
     recent = {service: [one for one in probes.get(service, ()) if one.ended_s >= since_s] for service in services}
     return _drop_moved(
-        [name for name, own in recent.items() if not (own and all(one.ok for one in own)) or _explain_old_pages(own)]
+        [name for name, own in recent.items() if not (own and all(one.ok for one in own)) or explain_old_pages(own)]
     )
 
 
@@ -67,11 +67,11 @@ def _check_service(service: str, probes: Sequence[ProbeResult], phase: Phase, fo
     if len(failed) > 1 and any(probe.ended_s > until_s - steady_s for probe in failed):
         share = f"{len(failed)} of {len(within)} requests"
         return Finding(Verdict.REFUTED, f"{what}, failures did not end ({share}): {failed[-1].error}")
-    old = _explain_old_pages([probe for probe in results if probe.ended_s >= following.at_s - steady_s])
+    old = explain_old_pages([probe for probe in results if probe.ended_s >= following.at_s - steady_s])
     return Finding(Verdict.REFUTED, f"{what}, {old}") if old else None
 
 
-def _explain_old_pages(probes: Sequence[ProbeResult]) -> str:
+def explain_old_pages(probes: Sequence[ProbeResult]) -> str:
     """Names a cache that answered only with pages that it keeps for outages."""
     for cache in sorted({probe.cache for probe in probes if probe.cache}):
         if (age_s := min(probe.age_s for probe in probes if probe.cache == cache)) > LIFETIME_S + GRACE_S:

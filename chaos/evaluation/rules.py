@@ -149,7 +149,8 @@ def readers_do_not_wait(service: ServiceRound) -> Iterable[str]:
     """If all stored pages are late, there is no gap between responses, and so no outage."""
     if slow_s := [ended_s - began_s for began_s, ended_s in service.list_slow_reads()]:
         sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
-        yield f"{len(slow_s)} of {len(sent)} took up to {max(slow_s):.1f} s, {STORED_PAGE_MAX_S:g} s allowed"
+        longest_s = max(*slow_s, STORED_PAGE_MAX_S + 0.1)  # never rounded down to the limit
+        yield f"{len(slow_s)} of {len(sent)} took up to {longest_s:.1f} s, {STORED_PAGE_MAX_S:g} s allowed"
 
 
 def only_requests_in_flight_fail(service: ServiceRound) -> Iterable[str]:

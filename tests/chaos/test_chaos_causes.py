@@ -84,7 +84,9 @@ def test_overload_lasts_until_the_processors_have_idle_time(before, busy, verdic
 )
 def test_target_needs_ten_seconds_to_recover_from_a_long_overload(shortage, span, is_local, verdict):
     samples = sample(span=span, **{shortage: 99}), sample("a", is_local=is_local)
-    assert evaluate(record(*samples)).finding.verdict is verdict
+    finding = evaluate(record(*samples)).finding
+    assert finding.verdict is verdict
+    assert finding.reason.endswith("up to 10 s of recovery, from 33.0 to 73.0 s") is (verdict is Verdict.INCONCLUSIVE)
 
 
 @pytest.mark.parametrize(
@@ -152,8 +154,12 @@ def test_slow_stored_page_does_not_hide_the_time_of_an_outage():
 def test_cause_of_old_pages_is_from_the_end_of_the_round():
     result = evaluate_readers([Loss(READERS, 50, inf, how="like", like=OLD_PAGE)], (20, 50))
     assert "900 s old" in result.finding.reason
-    assert result.cause.startswith("not found;")
-    assert result.cause.endswith("between 87 and 90 s")
+    assert result.cause == "not found; seen as pages up to 900 s old between 87 and 90 s"
+
+
+def test_wait_just_over_the_limit_is_not_printed_as_the_limit():
+    result = evaluate_readers([Loss(READERS, 19.9, 0.2, how="slow", delay_s=4.01)])
+    assert result.finding.reason.endswith("took up to 4.1 s, 4 s allowed")
 
 
 def test_failed_recovery_is_not_explained_by_a_later_round():
