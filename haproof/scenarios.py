@@ -66,9 +66,7 @@ def _output_to_stderr() -> Iterator[None]:
 def _run(env: str, arguments: Sequence[str], *plugins: object, install: bool, yes: bool) -> int:
     try:
         if WITHOUT_RUN.isdisjoint(arguments):
-            provider = _load_provider(env)
-            if install and (offer := getattr(provider, "offer_installation", None)):
-                offer(lambda what: _confirm(what, yes=yes))
+            _prepare_provider(env, arguments, install=install, yes=yes)
     except (EnvironmentInvalid, ProviderError) as error:
         typer.echo(str(error), err=True)
         return NOT_STARTED
@@ -79,10 +77,22 @@ def _run(env: str, arguments: Sequence[str], *plugins: object, install: bool, ye
     return int(pytest.main([*place, *options, *arguments], plugins))
 
 
-def _load_provider(env: str) -> object:
-    """None if there is none. Raises EnvironmentInvalid, seconds before pytest would have loaded the steps."""
+def _prepare_provider(env: str, arguments: Sequence[str], *, install: bool, yes: bool) -> None:
+    """Call its optional hooks. Raises EnvironmentInvalid, seconds before pytest would have loaded the steps."""
     path = find_environment(env)
-    if not is_own_site(env) and (package := load_environment(path).hypervisor.provider):
+    if is_own_site(env):
+        return
+    environment = load_environment(path)
+    provider = _load_provider(environment.hypervisor.provider)
+    if install and (offer := getattr(provider, "offer_installation", None)):
+        offer(lambda what: _confirm(what, yes=yes))
+    if f"--chaos={environment.name}" in arguments and (warn := getattr(provider, "warn_before_drills", None)):
+        warn(environment)
+
+
+def _load_provider(package: str | None) -> object:
+    """None if there is none."""
+    if package:
         with suppress(ProviderError):  # opening the target reports it
             return import_provider(package)
     return None

@@ -5,7 +5,6 @@ import re
 import shutil
 import subprocess
 import sys
-import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
@@ -429,8 +428,7 @@ def _warn_of_slow_processors(names_or_files: tuple[str, ...]) -> None:
     for environment in environments:
         if environment.hypervisor.provider != "lab":
             _fail(f'{environment.name} does not run on the lab: its hypervisor.provider is not "lab"')
-        if shortage := capacity.explain_shortage(environment, processors):
-            typer.echo(textwrap.fill(f"Warning: {shortage}", 80), err=True)
+        capacity.warn_of_shortage(environment, processors)
 
 
 @app.command(name="doctor")

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.provider_interface import ProviderDown, ProviderError
@@ -17,6 +18,9 @@ from lab.mirror import choice, content
 from lab.mirror.store import BuildError
 from lab.paths import Paths
 from lab.pve import hosts
+
+if TYPE_CHECKING:
+    from environments.model import Environment
 
 FOLDER = Path(__file__).resolve().parent.parent  # this checkout
 SHARE = "HAPROOF_LAB_SHARE"  # set to 1: use a lab that another checkout started
@@ -159,6 +163,13 @@ def enter_running(**_: str) -> None:
 def find_problems(paths: Paths, source: str = "build", kubernetes: str = content.MINORS[0]) -> list[str]:
     """What this machine lacks to build and run the lab, one sentence each."""
     return doctor.find_problems(doctor.examine(paths, content.is_built(paths, source, kubernetes)))
+
+
+def warn_before_drills(environment: "Environment") -> None:
+    """Warn if this computer is too slow for them. `haproof certify` calls it before the build."""
+    from lab.daemon import capacity  # noqa: PLC0415 - it loads the model, which would slow every lab command
+
+    capacity.warn_of_shortage(environment, capacity.measure_processors())
 
 
 def _spawn(paths: Paths, content_path: Path) -> "subprocess.Popen[bytes]":

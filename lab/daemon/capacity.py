@@ -5,6 +5,8 @@ Computers are compared in the reference cores of `common.core_speed`.
 
 import os
 import statistics
+import sys
+import textwrap
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,17 +19,18 @@ ROUNDS = 75
 # A virtual core has this part of its best speed while another machine uses the other thread of the physical one. That
 # comes and goes for minutes, so a short measurement may miss it, and the kernel does not count it as stolen time.
 SHARED_CORE = 0.5
-# Reference cores that are in use during a drill; `python -m tests.benchmarks.cpu_shares` measures them.
+# Reference cores that are in use during a drill: in its record, the mean of `cores_used` times that of `speed_percent`.
 CORES_OF_ROLE = {
-    Role.CONTROL_PLANE: 0.18,
-    Role.WORKER: 0.08,
-    Role.NDB_MANAGEMENT: 0.03,
-    Role.NDB_DATA: 0.06,
-    Role.NDB_SQL: 0.04,
-    Role.NFS: 0.04,
-    Role.TUNNEL: 0.02,
+    Role.CONTROL_PLANE: 0.12,
+    Role.WORKER: 0.09,
+    Role.NDB_MANAGEMENT: 0.01,
+    Role.NDB_DATA: 0.03,
+    Role.NDB_SQL: 0.05,
+    Role.NFS: 0.02,
+    Role.TUNNEL: 0.01,
 }
-CORES_OF_DRILL = 0.8  # haproof, the lab's emulations, and WordPress: the same with any number of machines
+CORES_OF_DRILL = 0.08  # haproof and the lab's emulations
+CORES_OF_PAGE_CACHE = 0.15  # the caches, and the probes that read from them
 BUSY_MAX = 0.85  # the rest is for machines that boot, and for the requests that waited during an outage
 
 
@@ -58,7 +61,14 @@ def _measure_speeds(rounds: int) -> list[float]:
 
 def estimate_cores(environment: Environment) -> float:
     """The reference cores that are in use during the environment's drills."""
-    return CORES_OF_DRILL + sum(CORES_OF_ROLE[machine.role] for machine in environment.machines)
+    machines = sum(CORES_OF_ROLE[machine.role] for machine in environment.machines)
+    return CORES_OF_DRILL + machines + (CORES_OF_PAGE_CACHE if environment.page_cache else 0.0)
+
+
+def warn_of_shortage(environment: Environment, processors: Processors) -> None:
+    """Say on standard error if the processors are too slow for the environment's drills."""
+    if shortage := explain_shortage(environment, processors):
+        sys.stderr.write(textwrap.fill(f"Warning: {shortage}", 80) + "\n")
 
 
 def explain_shortage(environment: Environment, processors: Processors) -> str:

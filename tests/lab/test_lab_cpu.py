@@ -10,6 +10,8 @@ import pytest
 import uvicorn
 from typer.testing import CliRunner
 
+from environments.load import find_environment, load_environment
+from haproof.commands import app
 from lab import __main__ as commands
 from lab.daemon import capacity, web_server
 from lab.daemon.capacity import Processors
@@ -124,9 +126,34 @@ def test_more_or_faster_cores_need_no_warning(processors: Processors, monkeypatc
 
 
 def test_doctor_warns_of_virtual_cores_that_are_fast_only_at_times(monkeypatch: pytest.MonkeyPatch) -> None:
-    warning = run_doctor(monkeypatch, Processors(2, 2.0, shared_speed=1.0))[1]
+    warning = run_doctor(monkeypatch, Processors(2, 1.0, shared_speed=0.5))[1]
     assert "drills of cluster while other virtual machines share its cores" in warning
     assert "drills of lab" not in warning
+
+
+@pytest.mark.parametrize(("name", "measured"), [("lab", 0.65), ("lab", 0.80), ("cached", 1.08)])
+def test_estimate_is_close_to_the_cores_in_records_of_drills(name, measured):
+    assert capacity.estimate_cores(load_environment(find_environment(name))) == pytest.approx(measured, rel=0.15)
+
+
+@pytest.mark.parametrize(
+    ("command", "speed", "warns"),
+    [
+        ("certify", 0.3, True),
+        ("certify", 0.5, False),
+        ("certify --env cached --chaos cached", 0.6, True),
+        ("certify --env cached --chaos cached", 0.8, False),
+        ("certify --env cached", 0.3, False),
+        ("certify --plan", 0.3, False),
+        ("check", 0.3, False),
+    ],
+)
+def test_run_with_drills_warns_of_slow_processors_and_goes_on(command, speed, warns, monkeypatch):
+    monkeypatch.setattr(capacity, "measure_processors", lambda: Processors(2, speed))
+    monkeypatch.setattr(pytest, "main", mock.Mock(return_value=0))
+    result = CliRunner().invoke(app, command.split())
+    assert (result.exit_code, result.stdout, "too slow" in result.stderr) == (0, "", warns)
+    pytest.main.assert_called_once()
 
 
 def test_doctor_rejects_an_unknown_environment(monkeypatch: pytest.MonkeyPatch) -> None:
