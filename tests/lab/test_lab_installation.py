@@ -7,6 +7,7 @@ from typer.testing import CliRunner
 
 from haproof.commands import app
 from lab import installation, provider
+from lab.daemon import capacity
 from lab.daemon.doctor import PACKAGES
 
 
@@ -16,6 +17,7 @@ def computer(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(installation.os, "geteuid", lambda: 0)
     monkeypatch.setattr(pytest, "main", Mock(return_value=0))
+    monkeypatch.setattr(capacity, "measure_processors", lambda: capacity.Processors(2, 1.0))
     log = tmp_path / "log"
     log.touch()
 
