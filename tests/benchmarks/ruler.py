@@ -2,10 +2,14 @@
 
 `make ruler` runs this in its own network namespace, where only loopback exists. It takes twenty minutes, ten of
 them without outages. For a quick check: `--repeats 2 --quiet-s 5`.
+
+A pause of the computer is a real gap between responses, which this program did not create. It is measured separately.
 """
 
 import argparse
 import http.server
+import math
+import os
 import select
 import socket
 import statistics
@@ -19,17 +23,20 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from chaos.evaluation.loss import is_delay_only
 from chaos.evaluation.outages import Outage, find_all_outages
 from chaos.record.history import FILE, DrillHeader, EventWriter, History, Phase
 from chaos.record.probe import PageProbe, ProbePlan
 from chaos.record.recorder import start_recorder
 from common.poll import poll
+from tests.benchmarks.pauses import Pause, measure_paused_s, watch_cores
 from tests.support.served import run_server
 
 INTERVAL_S = 0.05
 STEADY_S, PAUSE_S, FLAP_S = 5.0, 2.0, 1.0
 LENGTHS_S = (1.0, 3.0, 10.0)
 ACCURATE_SHARE = 0.95
+CORES = 2  # with more, a pause of any unused core would explain a gap
 DATAGRAM_S, NFT_TIMEOUT_S = 0.001, 10.0
 DROP = (
     "add table inet ruler; add chain inet ruler in { type filter hook input priority 0; }; add rule inet ruler in drop"
@@ -51,10 +58,11 @@ class TrueOutage:
 
 @dataclass(frozen=True)
 class CalibrationResult:
-    """Outages that this program created, and the outages that a drill measures."""
+    """Outages that this program created, the outages that a drill measures, and the pauses of the computer."""
 
     created: tuple[TrueOutage, ...]
     measured: tuple[Outage, ...]
+    pauses: tuple[Pause, ...] = ()
 
     def errors_s(self) -> list[float]:
         """Measured length minus true length, for each outage that was measured as exactly one."""
@@ -76,9 +84,34 @@ class CalibrationResult:
         return sum(sum(m in self.find_measured(true) for true in self.created) > 1 for m in self.measured)
 
     @property
+    def unexpected(self) -> list[Outage]:
+        """The measured outages that this program did not create."""
+        return [m for m in self.measured if not any(m in self.find_measured(true) for true in self.created)]
+
+    @property
     def invented(self) -> int:
-        """Number of measured outages without a true one."""
-        return sum(not any(m in self.find_measured(true) for true in self.created) for m in self.measured)
+        """Number of measured outages with neither a true one nor a pause of the computer."""
+        return sum(not self.is_pause(outage) for outage in self.unexpected)
+
+    def is_pause(self, outage: Outage) -> bool:
+        """Whether a drill takes it for a delay, and its gap would be no outage without the pauses in it."""
+        began_s, ended_s = locate_gap(outage)
+        running_s = ended_s - began_s - measure_paused_s(self.pauses, began_s, ended_s)
+        return is_delay_only(outage, math.inf) and running_s <= 2 * INTERVAL_S
+
+    def describe(self, outage: Outage) -> str:
+        """One line about an unexpected outage."""
+        began_s, ended_s = locate_gap(outage)
+        return (
+            f"{'pause' if self.is_pause(outage) else 'invented'} at {began_s:.1f} s: "
+            f"gap {1000 * (ended_s - began_s):.0f} ms, "
+            f"computer paused {1000 * measure_paused_s(self.pauses, began_s, ended_s):.0f} ms, {outage.failed} failed"
+        )
+
+
+def locate_gap(outage: Outage) -> tuple[float, float]:
+    """The times of the responses before and after an outage."""
+    return outage.began_s - INTERVAL_S / 2, outage.end_s(math.inf) + INTERVAL_S / 2
 
 
 class OkHandler(http.server.BaseHTTPRequestHandler):
@@ -135,7 +168,7 @@ def create_outage(seconds: float) -> TrueOutage:
 
 def measure(lengths_s: Sequence[float], pause_s: float, quiet_s: float = 0.0) -> CalibrationResult:
     """Create outages one after another, and measure them from the history of the probes."""
-    with tempfile.TemporaryDirectory() as folder_name, run_silent_server() as port:
+    with tempfile.TemporaryDirectory() as folder_name, run_silent_server() as port, watch_cores() as pauses:
         folder = Path(folder_name)
         event_writer = EventWriter.into(folder / FILE)
         plan = ProbePlan(
@@ -160,11 +193,11 @@ def measure(lengths_s: Sequence[float], pause_s: float, quiet_s: float = 0.0) ->
         event_writer.close()
         outages, unmeasured = find_all_outages(History.read(folder))
     assert not unmeasured, unmeasured
-    return CalibrationResult(tuple(true_outages), tuple(outages["page"]))
+    return CalibrationResult(tuple(true_outages), tuple(outages["page"]), tuple(pauses))
 
 
 def print_row(name: str, result: CalibrationResult) -> bool:
-    """Print one line of the table, and return whether the measurement is accurate enough."""
+    """Print one row of the table with its unexpected outages, and return whether the measurement is accurate enough."""
     errors_s = result.errors_s()
     share = sum(abs(error) <= INTERVAL_S for error in errors_s) / len(errors_s) if errors_s else 1.0
     bias = statistics.mean(errors_s) if errors_s else 0.0
@@ -173,6 +206,7 @@ def print_row(name: str, result: CalibrationResult) -> bool:
         f"{name:<16}{len(result.created):>5}{1000 * bias:>9.0f}{1000 * spread:>9.0f}{100 * share:>9.0f} %"
         f"{result.missed:>8}{result.merged:>8}{result.invented:>10}\n"
     )
+    sys.stdout.writelines(f"  {result.describe(outage)}\n" for outage in result.unexpected)
     sys.stdout.flush()
     return share >= ACCURATE_SHARE and not (result.missed or result.merged or result.invented)
 
@@ -186,6 +220,7 @@ def main() -> int:
     )
     arguments = parser.parse_args()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:CORES])
     sys.stdout.write(f"a probe every {1000 * INTERVAL_S:.0f} ms\n")
     sys.stdout.write("outages         made  bias ms   spread   within   missed  merged  invented\n")
     accurate = [print_row(f"of {s:g} s", measure([s] * arguments.repeats, PAUSE_S)) for s in LENGTHS_S]
