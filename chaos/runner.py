@@ -345,8 +345,8 @@ class DrillEngine(ABC, Generic[Data]):
         """None if nothing may be written."""
 
     @abstractmethod
-    def _list_warnings(self) -> Events:
-        """The warning events of Kubernetes."""
+    def _list_events(self, selector: str) -> Events:
+        """The events of Kubernetes that match this field selector."""
 
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
         """States that are recorded before the first fault, by their subjects."""
@@ -433,7 +433,7 @@ class DrillEngine(ABC, Generic[Data]):
         try:
             if span := evaluate_record(History.read(self.folder)).broken_s:
                 began_s, ended_s = (at_s + self._clock.offset_s for at_s in span)
-                save_logs(self.session, self._list_warnings, (began_s, ended_s), self.folder)
+                save_logs(self.session, self._list_events, (began_s, ended_s), self.folder)
         except (HistoryError, OSError, KeyboardInterrupt) as error:
             self.interrupted = isinstance(error, KeyboardInterrupt)
             self.say(f"the target's logs were not saved: {str(error) or 'interrupted'}")
@@ -655,9 +655,9 @@ class DrillRun(DrillEngine[DrillData]):
     def _restore_placement(self) -> None:
         spread_replicas(self._target.cluster, self.say)
 
-    def _list_warnings(self) -> Events:
+    def _list_events(self, selector: str) -> Events:
         events = self._target.cluster.core.list_event_for_all_namespaces
-        return list_items(partial(events, field_selector="type=Warning"))
+        return list_items(partial(events, field_selector=selector))
 
 
 def record_fault(event_writer: EventWriter, fault: PlannedFault, step: FaultEventStep, at_s: float = 0.0) -> None:

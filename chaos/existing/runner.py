@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from http.client import HTTPException
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from certificate.impact import NOT_DRAINED
 from certificate.output.evidence import Evidence
@@ -222,8 +222,8 @@ class SiteDrillRun(DrillEngine[SiteData]):
         drill = self.drill if self.drill.scenario else replace(self.drill, name=group)
         return read_promised_limits(self.session.environment, drill, services)
 
-    def _list_warnings(self) -> Events:
-        return self.session.reader.list_all("events?fieldSelector=type%3DWarning")
+    def _list_events(self, selector: str) -> Events:
+        return self.session.reader.list_all(f"events?fieldSelector={quote(selector)}")
 
     def _read_written_data(self, drill_data: WrittenData) -> Sequence[StoredItem]:
         def read() -> Sequence[StoredItem]:

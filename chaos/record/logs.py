@@ -1,4 +1,4 @@
-"""Saves what the target logged while a drill's rule was broken: Kubernetes' warnings, and each machine's journal."""
+"""Saves what the target logged while a drill's rule was broken: events of Kubernetes, and each machine's journal."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -23,21 +23,30 @@ show() {{ journalctl --since @{since:.0f} --until @{until:.0f} --utc -q --no-pag
 {{ show -p warning; show | grep -iE 'error|fail|timed out|Entering [A-Z]+ STATE|: [EWF][0-9]{{4}} '; }} |
   grep -v ' sudo\\[' | sort -u | awk '{{ text = $0; gsub(/[0-9]+/, "", text) }} ++seen[text] <= 3' | head -n {lines}
 """
+# It is no warning when kubelet stops a container, even after failed liveness probes.
+EVENT_SELECTORS = ("type=Warning", "type=Normal,reason=Killing")
 Events = Sequence[Mapping[str, Any]]
 
 
 def save_logs(
-    session: AnySession, list_warnings: Callable[[], Events], span: tuple[float, float], folder: Path
+    session: AnySession, list_events: Callable[[str], Events], span: tuple[float, float], folder: Path
 ) -> None:
-    """Write LOGS, without secrets; `span` is by the wall clock. A source that fails has its error there instead."""
+    """Write LOGS, without secrets; `span` is by the wall clock. A source that fails has its error there instead.
+
+    `list_events` takes a field selector.
+    """
     since_s, until_s = span[0] - BEFORE_S, span[1] + AFTER_S
     script = JOURNAL.format(since=since_s, until=until_s, lines=LINES_MAX)
+
+    def read_events() -> list[str]:
+        events = [event for selector in EVENT_SELECTORS for event in list_events(selector)]
+        return sorted(select_events(events, since_s, until_s))[:LINES_MAX]
 
     def read_journal(machine: Machine) -> list[str]:
         return session.shell.check(machine, script, timeout_s=TIMEOUT_S).splitlines()
 
     sources: dict[str, Callable[[], Iterable[str]]] = {
-        "warnings of Kubernetes": lambda: sorted(select_events(list_warnings(), since_s, until_s))[:LINES_MAX],
+        "events of Kubernetes": read_events,
         **{f"journal of {machine.name}": partial(read_journal, machine) for machine in session.environment.machines},
     }
     reads = {name: partial(_read_source, source) for name, source in sources.items()}

@@ -265,7 +265,7 @@ def test_machines_are_sampled_and_a_refused_login_is_not_repeated(monkeypatch, t
     assert logins.read_text() == "\n"
 
 
-def test_logs_have_the_warnings_of_that_time_and_no_secret(tmp_path, monkeypatch):
+def test_logs_have_the_warnings_and_kills_of_that_time_and_no_secret(tmp_path, monkeypatch):
     (tmp_path / "journalctl").write_text(
         "#!/bin/sh\ncase $* in *warning) ;; *) echo 'failed: password-1234'; echo fine;; esac"
     )
@@ -279,14 +279,28 @@ def test_logs_have_the_warnings_of_that_time_and_no_secret(tmp_path, monkeypatch
         return subprocess.check_output(["sh", "-c", script], text=True)
 
     events = [
-        {"eventTime": f"1970-01-01T00:0{minute}:00.5Z", "involvedObject": {"kind": "Pod", "name": name}}
-        for minute, name in ((0, "earlier"), (2, "then"), (5, "later"))
+        {
+            "eventTime": f"1970-01-01T00:0{minute}:00.5Z",
+            "involvedObject": {"kind": "Pod", "name": name},
+            "type": kind,
+            "reason": reason,
+        }
+        for minute, name, kind, reason in (
+            (0, "earlier", "Warning", "Unhealthy"),
+            (2, "then", "Warning", "Unhealthy"),
+            (2, "killed", "Normal", "Killing"),
+            (2, "pulled", "Normal", "Pulled"),
+            (5, "later", "Warning", "Unhealthy"),
+        )
     ]
-    logs.save_logs(
-        SimpleNamespace(environment=load("lab"), shell=Mock(check=check)), lambda: events, (100, 130), tmp_path
-    )
+
+    def list_events(selector):
+        fields = dict(term.split("=") for term in selector.split(","))
+        return [event for event in events if fields.items() <= event.items()]
+
+    logs.save_logs(SimpleNamespace(environment=load("lab"), shell=Mock(check=check)), list_events, (100, 130), tmp_path)
     text = (tmp_path / LOGS).read_text()
-    assert [line.split()[2] for line in text.splitlines() if " Pod " in line] == ["then:"]
+    assert [line.split()[2] for line in text.splitlines() if " Pod " in line] == ["killed:", "then:"]
     assert f"== journal of {WORKER}\nfailed: (hidden)\n\n" in text
     assert "== journal of srv-nfs01\nnot read: Unreachable" in text
 
