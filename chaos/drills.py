@@ -201,7 +201,8 @@ DRILLS: Mapping[str, Drill] = {
             "endpoint-api-frozen",
             "the API server at the API's endpoint freezes",
             # Longer than an election of controller managers and the nodes' grace period together, and shorter than
-            # the eight failed probes after which kubelet restarts the API server.
+            # the eight failed probes after which kubelet restarts the API server. After such a restart, visitors may
+            # not notice that all Pods were marked NotReady.
             (FaultStep("kube-apiserver frozen", "API endpoint", 75),),
             frozen_api_budgets,
         ),
