@@ -419,6 +419,7 @@ class ApiProbe(KeepAliveProbe):
     key: str
     names: tuple[str, ...] = ("*",)
     _turns: Iterator[int] = PrivateAttr(default_factory=count)
+    _has_timed_out: bool = PrivateAttr(default=False)
 
     def check(self) -> None:
         """Any status from 400 on is a failure."""
@@ -428,6 +429,22 @@ class ApiProbe(KeepAliveProbe):
         status = self._exchange(self.method, self.path.replace("*", name), body, headers, "")[0].status
         if status >= http.client.BAD_REQUEST:
             raise OSError(f"HTTP {status}")
+
+    def _connect(self, name: str) -> http.client.HTTPSConnection:
+        """After a timeout, no handshake starts until the server closes an empty connection.
+
+        A frozen server would resume with hundreds of abandoned handshakes to sign, which would prolong its outage.
+        """
+        if self._has_timed_out:
+            with socket.create_connection((self.host, self.port), self.timeout_s) as empty:
+                empty.shutdown(socket.SHUT_WR)
+                empty.recv(1)
+            self._has_timed_out = False
+        try:
+            return super()._connect(name)
+        except TimeoutError:
+            self._has_timed_out = True
+            raise
 
     def _create_context(self) -> ssl.SSLContext:
         context = super()._create_context()

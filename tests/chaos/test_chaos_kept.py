@@ -1,6 +1,7 @@
 """HTTPS probes that keep their connection, against a local server."""
 
 import http.server
+import socket
 import ssl
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -117,3 +118,29 @@ def test_api_write_sends_new_content_each_time(site: Site) -> None:
     assert [run_probe(probe, 0.0).error for _ in range(2)] == ["", ""]
     assert len(set(site.bodies)) == 2
     assert "@" not in "".join(site.bodies)
+
+
+def create_api_probe(site: Site, port: int) -> ApiProbe:
+    keys = {"ca": site.ca, "certificate": site.certificate, "key": site.key}
+    return ApiProbe(service="api/read", host="localhost", port=port, timeout_s=0.2, **keys)
+
+
+def test_api_probe_leaves_one_handshake_at_a_frozen_server(site: Site) -> None:
+    with socket.create_server(("localhost", 0)) as frozen:
+        probe = create_api_probe(site, frozen.getsockname()[1])
+        assert [run_probe(probe, 0.0).error.partition(":")[0] for _ in range(3)] == ["TimeoutError"] * 3
+        received = []
+        for _ in range(3):
+            with frozen.accept()[0] as connection:
+                received.append(bool(connection.recv(1)))
+    assert received == [True, False, False]
+
+
+def test_api_probe_needs_a_response_of_a_server_that_has_resumed(site: Site) -> None:
+    with socket.create_server(("localhost", 0)) as frozen:
+        probe = create_api_probe(site, frozen.getsockname()[1])
+        assert run_probe(probe, 0.0).error.startswith("TimeoutError")
+    probe, site.status = probe.model_copy(update={"port": site.port, "timeout_s": 10}), 503
+    assert run_probe(probe, 0.0).error == "OSError: HTTP 503"
+    site.status = 200
+    assert run_probe(probe, 0.0).error == ""
