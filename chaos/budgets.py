@@ -14,8 +14,10 @@ from chaos.timers import (
     Timers,
     address_takeover,
     after_host_boot,
+    after_liveness_probes,
     api_node_lost,
     api_server_frozen,
+    api_server_resumed,
     controllers_moved,
     data_node_disk_full,
     data_node_killed,
@@ -27,7 +29,6 @@ from chaos.timers import (
     longest,
     machine_restart,
     node_start_times,
-    outage_until_restart,
     page_cache_lost,
     restarted_by_ha,
     sql_node_lost,
@@ -200,8 +201,14 @@ def control_plane_budgets(context: BudgetContext) -> Mapping[str, Budget]:
 def frozen_api_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     """The site needs no API server. Another one takes over if the API has a virtual address."""
     moves = Role.CONTROL_PLANE in context.roles.holders
-    budget = api_server_frozen(context.timers) if moves else outage_until_restart(context.hold_s, catching_up=15.0)
+    budget = api_server_frozen(context.timers) if moves else api_server_resumed(context.hold_s)
     return dict.fromkeys(VISITORS, NO_OUTAGE) | dict.fromkeys(API, budget)
+
+
+def probed_api_budgets(context: BudgetContext) -> Mapping[str, Budget]:
+    """`frozen_api_budgets` while kubelet runs: it restarts a server that does not respond for too long."""
+    budgets = frozen_api_budgets(context)
+    return {**budgets, **{service: after_liveness_probes(budgets[service]) for service in API}}
 
 
 def sql_node_budgets(context: BudgetContext) -> Mapping[str, Budget]:

@@ -200,10 +200,9 @@ DRILLS: Mapping[str, Drill] = {
         Drill(
             "endpoint-api-frozen",
             "the API server at the API's endpoint freezes",
-            # Longer than an election of controller managers and the nodes' grace period together, and shorter than
-            # the eight failed probes after which kubelet restarts the API server. After such a restart, visitors may
-            # not notice that all Pods were marked NotReady.
-            (FaultStep("kube-apiserver frozen", "API endpoint", 75),),
+            # The freeze outlasts an election of controller managers and the nodes' grace period together. kubelet is
+            # stopped at first, or else its eighth failed liveness probe would coincide with the end of the freeze.
+            (FaultStep("kubelet stopped", "API endpoint", 40), FaultStep("kube-apiserver frozen", "API endpoint", 90)),
             frozen_api_budgets,
         ),
         # Reboots

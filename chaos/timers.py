@@ -209,6 +209,22 @@ def api_server_frozen(timers: Timers) -> Budget:
     return Budget({**noticed.parts, **virtual_address_moved(timers).parts}, takeover=True)
 
 
+def api_server_resumed(hold_s: float) -> Budget:
+    """An API server without a replacement is frozen for `hold_s`, and then serves what has waited."""
+    return outage_until_restart(hold_s, catching_up=15.0)
+
+
+def after_liveness_probes(budget: Budget) -> Budget:
+    """`budget` of a frozen API server, and its restart if the outage can outlast its liveness probes.
+
+    kubeadm's manifest allows eight failed probes, 10 s apart. The server then keeps its watches open until kubelet
+    kills it, at the end of the Pod's grace period.
+    """
+    if budget.takeover or budget.total_s <= 8 * 10.0:
+        return budget
+    return replace(budget, parts={**budget.parts, **_budget(termination_grace_period=30.0, start=15.0).parts})
+
+
 def sql_node_lost(timers: Timers) -> Budget:
     """The SQL node that the site uses is down, and another one gets its address.
 

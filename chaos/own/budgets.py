@@ -1,13 +1,18 @@
 """The time limits that an owner's drill has before its scenario demands more."""
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 
-from chaos.budgets import BudgetContext
+from chaos.budgets import BudgetContext, probed_api_budgets
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.selection import GROUPS, select_machines
 from chaos.schedule import create_drill
 from chaos.timers import Budget
 from environments.model import Machine
+
+# An owner's drill has one fault, so it freezes the API server without stopping kubelet.
+_FROZEN_API = DRILLS["endpoint-api-frozen"]
+_MODELS = (*DRILLS.values(), replace(_FROZEN_API, steps=_FROZEN_API.steps[-1:], budgets=probed_api_budgets))
 
 
 def compute_own_budgets(step: FaultStep, services: Collection[str], context: BudgetContext) -> Mapping[str, Budget]:
@@ -16,7 +21,7 @@ def compute_own_budgets(step: FaultStep, services: Collection[str], context: Bud
     Each of `services` has a budget; at least the time for a cold start.
     """
     lenient = create_drill([step], seed=0)
-    alike = next((drill for drill in DRILLS.values() if _does_the_same(drill, step, context)), lenient)
+    alike = next((drill for drill in _MODELS if _does_the_same(drill, step, context)), lenient)
     return {**dict.fromkeys(services, lenient.budgets(context)["vip"]), **alike.compute_budgets(context)}
 
 

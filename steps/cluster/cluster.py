@@ -8,15 +8,18 @@ from functools import partial
 from typing import Any
 
 import pytest
-from pytest_bdd import then, when
+from pytest_bdd import given, then, when
 
+from chaos.evaluation.drill import DrillResult
 from common.verdict import NotApplicable
 from environments.model import Environment, Machine
+from environments.roles import Role
 from provisioning.actions.addons import METALLB_NAMESPACE, WORKER_LABEL
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster, unready_nodes, unready_workloads
 from provisioning.clients.pods import read_etcd
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
+from steps.drills import visitors_throughout
 
 TOKEN_LIFETIME_MAX = timedelta(days=1)
 TOKEN_TYPE = "bootstrap.kubernetes.io/token"
@@ -76,6 +79,29 @@ def each_is_ready(machines: tuple[Machine, ...], cluster: Cluster) -> None:
     assert_no_failures(
         {m.name: [f"expected Ready True, found {found[m.name]}"] if m.name in found else [] for m in machines}
     )
+
+
+@given("the time since which each worker is Ready", target_fixture="ready_since")
+def read_ready_since(environment: Environment, cluster: Cluster) -> dict[str, datetime]:
+    """When the Ready condition of each worker last changed, by the cluster's own clock."""
+    workers = {machine.name for machine in environment.with_role(Role.WORKER)}
+    return {
+        node.metadata.name: condition.last_transition_time
+        for node in cluster.core.list_node(_request_timeout=REQUEST_TIMEOUT_S).items
+        for condition in node.status.conditions or ()
+        if node.metadata.name in workers and condition.type == "Ready"
+    }
+
+
+@then("visitors notice nothing, and each worker stays Ready")
+def workers_stayed_ready(
+    result: DrillResult, ready_since: dict[str, datetime], environment: Environment, cluster: Cluster
+) -> None:
+    """The replicas of a NotReady worker leave their Service. If that is brief, only chance lets visitors notice."""
+    visitors_throughout(result)
+    now = read_ready_since(environment, cluster)
+    failure = "expected it to stay Ready, found that it was NotReady in between"
+    assert_no_failures({name: failure_unless(now.get(name) == since, failure) for name, since in ready_since.items()})
 
 
 @then("each of them carries the worker's role label")

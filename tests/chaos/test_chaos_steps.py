@@ -21,7 +21,11 @@ from tests.sabotage.features import FEATURES
 
 PROVEN = Finding(Verdict.PROVEN)
 # Steps that check the nodes themselves, after the drill.
-OF_NODES = ("the kubelet of each of them was started once", "each of them still has all that was configured")
+OF_NODES = (
+    "the kubelet of each of them was started once",
+    "each of them still has all that was configured",
+    "visitors notice nothing, and each worker stays Ready",
+)
 SCENARIOS = [scenario for scenario in list_scenarios(FEATURES) if "drill" in get_tags(scenario)]
 FAULT = InjectedFault("power cut", ("a",), inject_began_s=10, inject_ended_s=11, heal_began_s=30, heal_ended_s=31)
 

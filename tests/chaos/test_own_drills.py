@@ -1,6 +1,7 @@
 """Drills in Gherkin alone: what a feature file means, its errors, and how the judge treats its limits."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -129,6 +130,29 @@ def test_every_listed_step_works(read, sentence):
     (drill,) = read(write(step) if sentence.keyword == "When" else write(CUT, step))
     limited = {service for service, limit in compute_limits(drill).items() if limit.promised_s is not None}
     assert (step in drill.scenario, limited) == (True, {*sentence.services})
+
+
+@pytest.mark.parametrize(("hold_s", "allowed_s"), [(30, 45), (65, 80), (66, 126), (100, 160)])
+def test_frozen_api_server_has_time_for_a_restart_only_if_its_probes_can_cause_one(read, hold_s, allowed_s):
+    (drill,) = read(write(f'When "API endpoint" has the fault "kube-apiserver frozen" for {hold_s} seconds'))
+    limits = compute_limits(drill)
+    assert (limits["api/write"].seconds, limits["vip"].seconds) == (allowed_s, 0)
+
+
+def test_frozen_api_server_with_a_substitute_has_no_time_for_a_restart(read):
+    (drill,) = read(write('When "API endpoint" has the fault "kube-apiserver frozen" for 100 seconds'))
+    roles = replace(FACTS, holders={Role.CONTROL_PLANE: FACTS.endpoint})
+    budgets = drill.compute_budgets(BudgetContext(Timers(), roles, roles.named(roles.endpoint), drill.hold_s))
+    assert (budgets["api/write"].total_s, budgets["api/write"].takeover) == (19, True)
+
+
+def test_built_in_drill_freezes_the_api_server_without_a_restart_by_kubelet():
+    drill, timers = DRILLS["endpoint-api-frozen"], Timers(node_grace_s=50)
+    stopped, frozen = select_targets(drill, FACTS, 1)
+    assert (stopped.kind.name, stopped.machines) == ("kubelet stopped", frozen.machines)
+    assert compute_limits(drill)["api/write"].seconds == frozen.end_s + 15 < stopped.end_s + 80
+    # By then, a controller manager that uses another API server has marked all workers NotReady.
+    assert frozen.end_s > timers.leader_lease_s + timers.leader_retry_s + timers.node_grace_s + timers.node_monitor_s
 
 
 def list_steps_of_drills():
