@@ -125,6 +125,18 @@ def remove_etcd_member(harness: MutationHarness) -> Iterator[None]:
     yield
 
 
+@contextmanager
+def use_local_api_server(harness: MutationHarness) -> Iterator[None]:
+    """Remove `--master` from the second controller manager, as kubeadm configures it."""
+    # kubelet would also run a copy that is beside the manifest.
+    manifest, copy = "/etc/kubernetes/manifests/kube-controller-manager.yaml", "/run/sabotage.yaml"
+    wait = "until pgrep -a kube-controller | grep {} -e --master=; do sleep 1; done"
+    change = f"cp -p {manifest} {copy}; sed /--master=/d {copy} > {manifest}; {wait.format('-qv')}"
+    with run_on(second_control_plane, change, f"mv {copy} {manifest}; {wait.format('-q')}")(harness):
+        harness.wait_until_healthy()
+        yield
+
+
 PKI, SCHEDULER = "/etc/kubernetes/pki", "/etc/kubernetes/scheduler.conf"
 CLIENT = f"{PKI}/apiserver-kubelet-client"
 CERTIFICATE_SCENARIOS = ("No certificate of the cluster ends soon",)
@@ -245,6 +257,13 @@ MUTATIONS = (
         "expected Ready True",
         stop_kubelet(second_control_plane),
         may=("P12",),  # its scenarios read the kubelet's settings from the kubelet
+    ),
+    Mutation(
+        "controller-manager-uses-its-local-api-server",
+        ("The API server at the API's endpoint freezes",),
+        "expected it to stay Ready|no outage is allowed",
+        use_local_api_server,
+        may=("P2",),  # the cluster is not configured as declared
     ),
     Mutation(
         "nothing-to-join-by",
