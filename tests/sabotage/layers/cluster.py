@@ -9,6 +9,7 @@ from chaos.faults import scripts
 from common.poll import poll
 from environments.roles import Role
 from provisioning.actions.addons import DNS_LABEL, METALLB_NAMESPACE, DnsSpread
+from provisioning.actions.control_plane import MANIFEST
 from provisioning.actions.kubelet import CONFIG as KUBELET_CONFIG
 from provisioning.bringup import create_actions
 from provisioning.clients.pods import ETCDCTL
@@ -129,10 +130,10 @@ def remove_etcd_member(harness: MutationHarness) -> Iterator[None]:
 def use_local_api_server(harness: MutationHarness) -> Iterator[None]:
     """Remove `--master` from the second controller manager, as kubeadm configures it."""
     # kubelet would also run a copy that is beside the manifest.
-    manifest, copy = "/etc/kubernetes/manifests/kube-controller-manager.yaml", "/run/sabotage.yaml"
+    copy = "/run/sabotage.yaml"
     wait = "until pgrep -a kube-controller | grep {} -e --master=; do sleep 1; done"
-    change = f"cp -p {manifest} {copy}; sed /--master=/d {copy} > {manifest}; {wait.format('-qv')}"
-    with run_on(second_control_plane, change, f"mv {copy} {manifest}; {wait.format('-q')}")(harness):
+    change = f"cp -p {MANIFEST} {copy}; sed /--master=/d {copy} > {MANIFEST}; {wait.format('-qv')}"
+    with run_on(second_control_plane, change, f"mv {copy} {MANIFEST}; {wait.format('-q')}")(harness):
         harness.wait_until_healthy()
         yield
 
