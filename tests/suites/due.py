@@ -37,6 +37,8 @@ SUBJECTS = {
     "lost-worker": ("load/*",),
     "hypervisor-lost": (*HOSTS, *FAULTS, *JUDGE),
     "hypervisor-emptied": (*HOSTS, *FAULTS, *JUDGE),
+    "splits": (*FAULTS, *JUDGE, "provisioning/nodes/*"),
+    "slow-cores": (*JUDGE, "chaos/runner.py"),
     "ruler": JUDGE,
     "drills": (*FAULTS, *JUDGE, "features/chaos/*", "steps/drills.py", *BUILD),
     "sabotage-checks": SCENARIOS,

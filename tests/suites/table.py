@@ -43,6 +43,7 @@ BUILD_CACHED = Step("python -m haproof build --env cached")
 INTERRUPTIONS = Step("pytest -x tests/target/test_interruptions.py")
 REPAIRS = Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py")
 QUIET = "python -m tests.sabotage.quiet --chaos lab"
+SPLITS = ("sql-one-way-partition", "worker-packet-loss", "hypervisor-partition")
 WITH_PLUGINS = {"HAPROOF_PLUGINS": "{PLUGINS}"}
 FOLDERS = {"SITE": "docs/import.md", "PLUGINS": "docs/plugins.md"}  # with the pages that describe them
 
@@ -61,6 +62,20 @@ _PARTS = (
             (DELETE, Step(f"python -m haproof certify --env {name} --chaos {name}", certifies=name)),
         )
         for name, minutes in DESIGNS.items()
+    ),
+    Part(
+        "slow-cores",
+        75,
+        "certify cached.toml at half the reference speed",
+        (Step(f"python -m tests.support.slow_cores 50 haproof certify {ON_CACHED}"),),
+        before=(BUILD_CACHED,),
+    ),
+    Part(
+        "splits",
+        25,
+        "links that half work, on cluster.toml",
+        tuple(Step(f"python -m haproof chaos run {name} --env cluster --chaos cluster") for name in SPLITS),
+        before=(Step("python -m haproof build --env cluster"),),
     ),
     Part(
         "incidents",
@@ -306,6 +321,8 @@ SUITES = {
     "load": ("capacity",),
     "sizing": ("lost-worker",),
     "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
+    "links": ("splits",),
+    "slow-computer": ("slow-cores",),
     "outages": ("ruler", "drills"),
     "mutations": ("sabotage-checks",),
     "slow-mutations": ("sabotage-drills",),
