@@ -62,7 +62,9 @@ def collect_drill_figures(verdict: Mapping[str, Any]) -> Iterator[tuple[str, flo
         yield f"{drill}: site down or with errors, s", max(loss.down_s + loss.partial_s for loss in losses)
     for name, layer in verdict["layers"].items():
         if layer["allowed_s"] is not None:
-            lengths = [outage["length_s"] for outage in layer["outages"]]
+            # As in the drill's own table, short delays alone are no outage.
+            is_spared = layer.get("unavailable_s") == layer.get("partial_s") == 0
+            lengths = [] if is_spared else [outage["length_s"] for outage in layer["outages"]]
             yield f"{drill}: {name} away, s", max(lengths, default=0.0)
     if verdict["redundant_s"] is not None:
         yield f"{drill}: whole again, s", verdict["redundant_s"]
