@@ -96,7 +96,6 @@ from environments.model import Machine
 from environments.roles import Role
 from existing.cluster.session import AnySession
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
-from provisioning.clients.proxmox import PARSE_ERRORS
 from provisioning.session import Session
 
 # With the names that were released in this module, and are defined in others.
@@ -406,7 +405,7 @@ class DrillEngine(ABC, Generic[Data]):
         """Undo what an earlier run left, and check that the target is healthy; raises DrillNotStarted."""
         for line in self._journal.heal(self.session):
             self.say(f"undid a fault of an earlier run: {line}")
-        with suppress(*UNREACHABLE_ERRORS, *PARSE_ERRORS):  # a fault that stays fails the check of its health
+        with suppress(*UNREACHABLE_ERRORS):  # a fault that stays fails the check of its health
             for line in heal_marked(self.session, [*read_marks(self.session), *read_drains(self.session)]):
                 self.say(f"of an earlier run, {line}")
 

@@ -3,8 +3,9 @@
 `start` and `gather` use daemon threads: one that hangs does not delay the end of this process.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, wait
+from contextlib import contextmanager
 from contextvars import ContextVar
 from threading import Event, Thread
 from typing import TypeVar
@@ -43,3 +44,25 @@ def gather(work: Mapping[str, Callable[[], Value]], timeout_s: float | None, fal
     futures = {name: start(one) for name, one in work.items()}
     done = wait(futures.values(), timeout_s).done
     return {name: future.result() if future in done else fallback for name, future in futures.items()}
+
+
+@contextmanager
+def repeating(work: Callable[[Event], float | None], first_s: float, name: str) -> Iterator[None]:
+    """During the block, call `work` after `first_s`, and again after the seconds that it returns; None ends that.
+
+    Its argument is set when the block ends. The end waits for a call that has begun.
+    """
+    ended = Event()
+
+    def run() -> None:
+        wait_s: float | None = first_s
+        while wait_s is not None and not ended.wait(wait_s):
+            wait_s = work(ended)
+
+    thread = Thread(target=run, name=name, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()

@@ -45,6 +45,11 @@ def list_variables(environment: Target) -> list[str]:
     return sorted({reference.removeprefix("env:") for reference in references if reference.startswith("env:")})
 
 
+def spell_permission(chaos: str) -> tuple[str, ...]:
+    """The option that permits drills, if `chaos` names a target."""
+    return (f"--chaos={chaos}",) if chaos else ()
+
+
 @dataclass(frozen=True)
 class CiJobs:
     """The jobs of an environment, which is `env` on the command line; `chaos` permits drills."""
@@ -55,18 +60,14 @@ class CiJobs:
 
     def render_night(self, system: str) -> str:
         """The configuration for the CI system `gitlab` or `github`; raises NightError."""
-        script = shlex.join(["haproof", "night", "run", f"--env={self.env}", *self._permission])
+        script = shlex.join(["haproof", "night", "run", f"--env={self.env}", *spell_permission(self.chaos)])
         return self._render(system, "night", script, OUT / self.environment.name)
 
     def render_change(self, system: str) -> str:
         """The same for a job that drills, applies the file, drills again, and compares."""
         out, env = CHANGES / self.environment.name, shlex.quote(f"--env={self.env}")
-        script = _render_script("change", env=env, chaos=shlex.join(self._permission), out=out, runs=RUNS)
+        script = _render_script("change", env=env, chaos=shlex.join(spell_permission(self.chaos)), out=out, runs=RUNS)
         return self._render(system, "change", script, out)
-
-    @property
-    def _permission(self) -> tuple[str, ...]:
-        return (f"--chaos={self.chaos}",) if self.chaos else ()
 
     def _render(self, system: str, job: str, script: str, out: Path) -> str:
         settings, files = self.environment.nightly, dict(_list_files(self.environment))

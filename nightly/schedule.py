@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from environments.target import Target
-from nightly.jobs import TEMPLATES, CiJobs, list_variables
+from nightly.jobs import TEMPLATES, CiJobs, list_variables, spell_permission
 from nightly.memory import NightError
 
 TREE = Path(__file__).parents[1]
@@ -76,7 +76,7 @@ class Schedule:
         script = Path(sys.executable).with_name("haproof")
         haproof = (str(script),) if TREE.name == "tree" and script.exists() else (sys.executable, "-m", "haproof")
         name, at, env = self.environment.name, self.environment.nightly.at, f"--env={self.env}"
-        run = (*haproof, "night", "run", env, *self._permission)
+        run = (*haproof, "night", "run", env, *spell_permission(self.chaos))
         jobs = {
             "night": Job(f"Nightly tests of {name}", run, (f"OnCalendar=*-*-* {at}", "Persistent=true"), uptime_s=300),
             "send": Job(f"Undelivered messages about {name}", (*haproof, "night", "send", env), ("OnCalendar=hourly",)),
@@ -126,10 +126,6 @@ class Schedule:
         if timers := [name for name in units if name.endswith(".timer")]:
             self._systemctl("enable", "--now", *timers)
         return changes
-
-    @property
-    def _permission(self) -> tuple[str, ...]:
-        return (f"--chaos={self.chaos}",) if self.chaos else ()
 
     def _require_secrets_file(self, units: Mapping[str, str]) -> None:
         file = self.secrets_file

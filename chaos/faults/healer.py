@@ -28,7 +28,6 @@ from chaos.record.ledger import delete_leftovers
 from common.command import spell
 from existing.cluster.session import AnySession, SiteSession, recall_any
 from provisioning.action import ActionFailed
-from provisioning.clients.proxmox import PARSE_ERRORS
 from provisioning.target.state import EnvironmentLocked, State
 
 DONE, HEAL = "done\n", "heal\n"  # what the drill writes to the healer's standard input
@@ -205,7 +204,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         healed = heal_all(session, locked)
         with session.state.heal_report.open("a") as report:
             report.writelines(f"healed: {line}, by the healer at {_now()}\n" for line in healed)
-        with suppress(ActionFailed, HealFailed, *PARSE_ERRORS):  # `haproof heal` removes the drill's mark, too
+        with suppress(ActionFailed, HealFailed):  # `haproof heal` removes the drill's mark, too
             list(heal_marked(session, read_marks(session)))
     return 0
 

@@ -5,7 +5,6 @@ of the node (`chaos.faults.drain`).
 """
 
 import logging
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -17,9 +16,10 @@ from pydantic import BaseModel, ValidationError
 from chaos.faults import drain
 from chaos.faults.journal import HealFailed, Journal, PendingHeal, undo_faults
 from chaos.faults.owner import Owner
+from common.background import repeating
 from common.text import escape_line
 from existing.cluster.session import AnySession, SiteSession
-from provisioning.clients.proxmox import OFFLINE, PARSE_ERRORS, HypervisorError, ProxmoxClient, Vm, select_own_vms
+from provisioning.clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_own_vms
 from provisioning.target.lock import DENIED, EXPIRY_S, READERS, RENEWAL_S, RETRY_S, edit_description
 from provisioning.target.state import EnvironmentLocked
 
@@ -70,20 +70,16 @@ def leave_mark(session: AnySession, faults: Sequence[PendingHeal], say: Callable
     try:
         session = replace(session, limit_s=REQUEST_TIMEOUT_S)
         mark = _write_first(session, [one for one in faults if one.vmid and one.fault != drain.DRAIN.name])
-    except (HypervisorError, *PARSE_ERRORS) as error:
+    except HypervisorError as error:
         mark = None
         say(f"{NO_MARK}: {error}")
     if mark is None:
         yield
         return
-    ended = threading.Event()
-    renewal = threading.Thread(target=_renew, args=(session, mark, ended), name="mark", daemon=True)
-    renewal.start()
     try:
-        yield
+        with repeating(lambda _: _renew(session, mark), RENEWAL_S, "mark"):
+            yield
     finally:
-        ended.set()
-        renewal.join()
         try:
             is_left = not {*mark.line.faults}.isdisjoint(Journal(session.state.journal_file).list_pending())
             _write(session.hypervisor, mark, 0 if is_left else None)
@@ -173,15 +169,13 @@ def _write_first(session: AnySession, faults: Sequence[PendingHeal]) -> Mark | N
     raise error
 
 
-def _renew(session: AnySession, mark: Mark, ended: threading.Event) -> None:
-    wait_s = RENEWAL_S
-    while not ended.wait(wait_s):
-        try:
-            _write(session.hypervisor, mark, _read_clock_s(session.hypervisor) + EXPIRY_S)
-            wait_s = RENEWAL_S
-        except HypervisorError as error:
-            LOG.info("the mark of the fault is not renewed: %s", error)
-            wait_s = RETRY_S
+def _renew(session: AnySession, mark: Mark) -> float:
+    try:
+        _write(session.hypervisor, mark, _read_clock_s(session.hypervisor) + EXPIRY_S)
+    except HypervisorError as error:
+        LOG.info("the mark of the fault is not renewed: %s", error)
+        return RETRY_S
+    return RENEWAL_S
 
 
 def _write(hypervisor: ProxmoxClient, mark: Mark, expires_s: int | None) -> None:

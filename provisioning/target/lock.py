@@ -15,8 +15,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from typing import Any
 
+from common.background import repeating
 from environments.model import Environment
 from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, RetryPolicy, select_own_vms
 from provisioning.target.state import EnvironmentLocked, LockHolder
@@ -121,16 +123,10 @@ class TargetLock:
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
             # Shells start programs in the background like that, and then a lost lock could not stop this one.
             signal.signal(signal.SIGINT, signal.default_int_handler)
-        ended = threading.Event()
-        renewal = threading.Thread(
-            target=self._renew, args=(ended, renewal_s), kwargs={"force": force}, name="lock", daemon=True
-        )
-        renewal.start()
         try:
-            yield alone
+            with repeating(partial(self._renew, force=force), renewal_s, "lock"):
+                yield alone
         finally:
-            ended.set()
-            renewal.join()
             with suppress(HypervisorError):  # it expires
                 self.release(ProxmoxClient(settings, BACKGROUND))
 
@@ -180,16 +176,15 @@ class TargetLock:
         notes = [line for line in str(config.get("description", "")).splitlines() if not line.startswith(PREFIX)]
         return _write_description(hypervisor, vmid, config, [*notes, *lock])
 
-    def _renew(self, ended: threading.Event, wait_s: float, *, force: bool) -> None:
-        while not ended.wait(wait_s):
-            wait_s = RETRY_S
-            try:
-                if self.take(ProxmoxClient(self.environment.hypervisor, BACKGROUND)):
-                    wait_s = RENEWAL_S
-            except HypervisorError as error:
-                LOG.info("the lock is not renewed: %s", error)
-            except EnvironmentLocked as error:
-                if not force and not ended.is_set():
-                    LOG.error("this run has lost its lock and stops: %s", error)
-                    os.kill(os.getpid(), signal.SIGINT)
-                    return
+    def _renew(self, ended: threading.Event, *, force: bool) -> float | None:
+        try:
+            if self.take(ProxmoxClient(self.environment.hypervisor, BACKGROUND)):
+                return RENEWAL_S
+        except HypervisorError as error:
+            LOG.info("the lock is not renewed: %s", error)
+        except EnvironmentLocked as error:
+            if not force and not ended.is_set():
+                LOG.error("this run has lost its lock and stops: %s", error)
+                os.kill(os.getpid(), signal.SIGINT)
+                return None
+        return RETRY_S

@@ -95,6 +95,15 @@ class FakeProcess:
 
 
 @dataclass
+class FakeSession:
+    environment: object
+    state: object
+    hypervisor: object
+    cluster: object
+    limit_s: float | None = None
+
+
+@dataclass
 class FakeTarget:
     """A fake target, and the messages and the record of a drill against it."""
 
@@ -136,7 +145,7 @@ class FakeTarget:
         core = SimpleNamespace(
             create_namespaced_config_map=do_nothing, delete_collection_namespaced_config_map=do_nothing
         )
-        fake = SimpleNamespace(
+        fake = FakeSession(
             environment=ENVIRONMENT.model_copy(update={"chaos": chaos, "edge": self.edge}),
             state=SimpleNamespace(journal_file=self.journal.file),
             hypervisor=self.powers,

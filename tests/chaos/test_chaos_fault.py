@@ -62,6 +62,12 @@ class Powers(powers.Powers):
         self.pending_states: dict[int, str] = {}  # the states that running tasks will cause
         self.network_cards = {vmid: f"virtio=BC:24:11:00:00:{vmid % 100:02},bridge=vmbr1" for vmid in self.states}
 
+    def vms(self):
+        return {}  # so none can have a mark
+
+    def time_s(self):
+        return 0
+
     def wait_for_power_tasks(self, vmid: int) -> None:
         self.states[vmid] = self.pending_states.pop(vmid, self.states[vmid])
 
