@@ -115,11 +115,11 @@ def status(env: Env = DEFAULT_ENV, as_json: Json = False) -> None:
     Exit codes: 0 healthy, 1 the site is down, 2 unknown, 3 it works, but something is broken or was not checked.
     """
     gc.set_threshold(100_000)  # by default, the collector takes a quarter of the CPU time of the imports
-    from chaos.diagnosis.glance import glance_at
+    from diagnosis.glance import glance_at
 
     if not as_json:
         glance_at(env)
-    from chaos.diagnosis.command import print_status
+    from diagnosis.command import print_status
 
     print_status(env, as_json=as_json)
 

@@ -1,4 +1,5 @@
 """What a visitor gets for the front page. Imports no client that takes long to load."""
+# ruff: noqa: PLC0414 - the states that these checks return were released here
 
 import socket
 import ssl
@@ -8,14 +9,15 @@ from urllib.parse import urldefrag, urljoin
 
 from requests.utils import requote_uri
 
+from chaos.part_state import HEALTHY_STATE as HEALTHY_STATE
+from chaos.part_state import NO_ADDRESS as NO_ADDRESS
+from chaos.part_state import NO_TABLES as NO_TABLES
+from chaos.part_state import NO_TUNNEL as NO_TUNNEL
 from common.page import explain_incomplete_page
 from provisioning.clients.public import PublicResponse, redirects_to_login
 from provisioning.clients.wordpress import INSTALLER, WordPressClient
 
 VISIT_TIMEOUT_S, REDIRECTS_MAX = 10, 8
-HEALTHY_STATE = "healthy"
-NO_TUNNEL, NO_ADDRESS = "no connection to the tunnel", "its name has no address"  # states of the public host
-NO_TABLES = "WordPress finds no tables in its database"  # state of the site and of the public host
 TUNNEL_LOST = 530  # HTTP status that only Cloudflare uses, for its errors 1016 and 1033
 
 

@@ -13,6 +13,7 @@ import psutil
 
 from certificate.names import name_service
 from certificate.tolerances import CPU_TAKEN_MIN_PERCENT
+from chaos.part_state import PartState
 from chaos.progress import DowntimeTracker
 from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, MACHINES, EventWriter, StateChange
 from chaos.record.pressure import build_commands, record_pressure
@@ -20,7 +21,7 @@ from chaos.record.recorder import RecorderProcess
 from chaos.record.silence import ask_machines
 from chaos.record.tail import Tail
 from chaos.services import VISITORS
-from chaos.state import DOWN_PREFIX, HEALTHY_STATE, UNREACHABLE_ERRORS, StateReader, require_healthy
+from chaos.state import UNREACHABLE_ERRORS, StateReader, require_healthy
 from common import background
 from environments.model import Machine
 
@@ -196,7 +197,7 @@ class SafetyMonitor:
                     )
                 return
             self._failed_checks = 0
-            self._record({MACHINES: f"{DOWN_PREFIX}{', '.join(down)}" if down else HEALTHY_STATE})
+            self._record({MACHINES: PartState.down(down)})
         if len(down) > self._permitted.machines_down_max:
             self._stop_drill(f"more machines are down than chaos.machines_down_max allows (down: {', '.join(down)})")
 

@@ -1,5 +1,5 @@
 """Reads the state of a running target: roles that move between machines, timers, and whether every part is healthy."""
-# ruff: noqa: PLC0414 - the states of the front page are offered here, with those of all other parts
+# ruff: noqa: PLC0414 - the states of all parts were released here
 
 import json
 import time
@@ -21,10 +21,6 @@ from websocket import WebSocketException
 
 from chaos.database_members import MemberWatch, ReturnWatch
 from chaos.faults.selection import RoleSnapshot
-from chaos.front_page import HEALTHY_STATE as HEALTHY_STATE
-from chaos.front_page import NO_ADDRESS as NO_ADDRESS
-from chaos.front_page import NO_TABLES as NO_TABLES
-from chaos.front_page import NO_TUNNEL as NO_TUNNEL
 from chaos.front_page import REDIRECTS_MAX as REDIRECTS_MAX
 from chaos.front_page import VISIT_TIMEOUT_S as VISIT_TIMEOUT_S
 from chaos.front_page import check_public_host, check_site
@@ -35,7 +31,16 @@ from chaos.page_cache import (
     connect_to_wordpress,
     get_from_wordpress,
 )
-from chaos.record.history import NO_RESPONSE, OWNERS
+from chaos.part_state import DOWN_PREFIX as DOWN_PREFIX
+from chaos.part_state import HEALTHY_STATE as HEALTHY_STATE
+from chaos.part_state import NO_ADDRESS as NO_ADDRESS
+from chaos.part_state import NO_TABLES as NO_TABLES
+from chaos.part_state import NO_TUNNEL as NO_TUNNEL
+from chaos.part_state import STARTING as STARTING
+from chaos.part_state import TIMED_OUT as TIMED_OUT
+from chaos.part_state import TOKEN_REJECTED, Kind, PartState, to_state
+from chaos.part_state import UNFINISHED as UNFINISHED
+from chaos.record.history import OWNERS
 from chaos.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
 from common import background
 from common.poll import DeadlineExceeded, NotYet
@@ -59,7 +64,7 @@ from provisioning.clients.kubernetes import (
     unready_workloads,
 )
 from provisioning.clients.pods import read_etcd
-from provisioning.clients.proxmox import Vm, locate_machines, parse_cards, select_own_vms
+from provisioning.clients.proxmox import TokenRejected, Vm, locate_machines, parse_cards, select_own_vms
 from provisioning.clients.public import PublicHost
 from provisioning.clients.wordpress import WordPressClient
 from provisioning.session import Session
@@ -67,11 +72,7 @@ from provisioning.session import Session
 Items = Sequence[Mapping[str, Any]]  # objects of the Kubernetes API, as JSON
 FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for them at its start; later checks use all rounds
 BOOT_S = 120  # a machine with a large disk to check may need so long until it responds
-DOWN_PREFIX = "down: "
-# A request took longer than its own time limit; haproof stopped waiting before the check had ended.
-TIMED_OUT, UNFINISHED = f"{NO_RESPONSE}nothing in time", f"{NO_RESPONSE}the check did not finish"
 VISITS = ("site", "public host")  # parts whose time limit is the patience of visitors, not that of haproof
-STARTING = " (starting)"  # after the name of a database member that has connected, but not joined yet
 CACHES, METALLB = "page caches", "MetalLB"  # the parts that only a target with a page cache has
 CLOCK_TOLERANCE_S = 10.0  # tolerated difference between the clocks of a node, the hypervisor and this computer
 NDB_TIMERS = (
@@ -428,14 +429,16 @@ class TargetState(StateReader):
         return [m.name for m in machines if m.vmid not in vms or vms[m.vmid].status != "running"]
 
     def _machines(self, vms: Mapping[int, Vm]) -> str:
-        missing = self._select_down(vms)
-        return f"{DOWN_PREFIX}{', '.join(missing)}" if missing else HEALTHY_STATE
+        return PartState.down(self._select_down(vms))
 
     def _nodes(self) -> str:
         names = {machine.name for machine in self.session.environment.cluster_machines}
         listed = self.cluster.core.list_node(_request_timeout=REQUEST_TIMEOUT_S).items
-        problems = nodes_under_pressure(listed, names) | unready_nodes(listed, names)
-        return "; ".join(f"{name} {state}" for name, state in sorted(problems.items())) or HEALTHY_STATE
+        unready = unready_nodes(listed, names)
+        if not (problems := sorted((nodes_under_pressure(listed, names) | unready).items())):
+            return HEALTHY_STATE
+        reasons = (f"{name} {'is not Ready' if name in unready else state}" for name, state in problems)
+        return PartState("; ".join(f"{name} {state}" for name, state in problems), reason="; ".join(reasons))
 
     def _restarts(self, vms: Mapping[int, Vm], pods: Sequence[Mapping[str, Any]]) -> str:
         """The Pods that were not started again after their machine lost its power; HEALTHY_STATE if there are none.
@@ -479,12 +482,9 @@ class TargetState(StateReader):
     def _database(self) -> str:
         members = self._returns.correct(self._members.read())
         ids = {machine.name: self.ndb.node_id(machine, members) for machine in self.ndb.members}
-        missing = [
-            f"{name}{STARTING}" if id_ in members and members[id_].starting else name
-            for name, id_ in ids.items()
-            if not has_joined(members, id_)
-        ]
-        return f"{DOWN_PREFIX}{', '.join(missing)}" if missing else HEALTHY_STATE
+        missing = {name: id_ for name, id_ in ids.items() if not has_joined(members, id_)}
+        starting = (name for name, id_ in missing.items() if id_ in members and members[id_].starting)
+        return PartState.down(missing, starting)
 
     def _site(self) -> str:
         return check_site(connect_to_wordpress(self.session.environment))
@@ -497,7 +497,7 @@ class TargetState(StateReader):
         )
         wrong = {name: state for name, state in states.items() if state != HEALTHY_STATE}
         if wrong and all(map(is_late, wrong.values())):
-            return f"{TIMED_OUT} from {', '.join(wrong)}"
+            return PartState.unread(f"{TIMED_OUT.reason} from {', '.join(wrong)}", Kind.TIMED_OUT)
         return "; ".join(f"{name} ({state})" for name, state in wrong.items()) or HEALTHY_STATE
 
     def _service(self) -> str:
@@ -527,7 +527,7 @@ class TargetState(StateReader):
 
 def is_late(state: str) -> bool:
     """Whether a state only says that haproof stopped waiting. The part may be healthy, and this computer slow."""
-    return state.startswith((TIMED_OUT, UNFINISHED))
+    return to_state(state).is_late
 
 
 def require_healthy(states: Mapping[str, str]) -> None:
@@ -538,14 +538,16 @@ def require_healthy(states: Mapping[str, str]) -> None:
         raise HealthUnknown(found) if is_unknown else NotYet(found)
 
 
-def run_check(check: Callable[[], str]) -> str:
+def run_check(check: Callable[[], str]) -> PartState:
     """What a check returns, or the error that it raised."""
     try:
-        return check()
+        return to_state(check())
     except StoredResponse as error:
-        return str(error)
+        return PartState(str(error))
+    except TokenRejected:
+        return TOKEN_REJECTED
     except (*UNREACHABLE_ERRORS, *MALFORMED_ERRORS) as error:
-        return TIMED_OUT if is_timeout(error) else f"{NO_RESPONSE}{type(error).__name__}"
+        return TIMED_OUT if is_timeout(error) else PartState.unread(type(error).__name__)
 
 
 def _check_replica(visitor: WordPressClient) -> str:

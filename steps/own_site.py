@@ -28,8 +28,9 @@ from chaos.existing.drills import (
 from chaos.existing.front_page import FrontPage, read_front_page
 from chaos.existing.report import add_weak_point, format_machine_table
 from chaos.existing.state import SiteState
+from chaos.part_state import Kind, to_state
 from chaos.planning import DrillNotStarted
-from chaos.state import HEALTHY_STATE, UNFINISHED, is_late
+from chaos.state import HEALTHY_STATE, is_late
 from common.provider_interface import ProviderError
 from common.verdict import Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, is_own_site
@@ -117,7 +118,7 @@ def _check_parts(parts: tuple[str, ...], session: SiteSession, request: pytest.F
     wrong = [f"{part}: {stash[STATES][part]}" for part in parts if stash[STATES][part] != HEALTHY_STATE]
     if wrong and "site" not in parts and len(wrong) == sum(is_late(stash[STATES][part]) for part in parts):
         raise Inconclusive("; ".join(wrong))
-    if "site" in parts and stash[STATES]["site"].startswith(UNFINISHED):
+    if "site" in parts and to_state(stash[STATES]["site"]).kind is Kind.UNFINISHED:
         raise Inconclusive(*wrong)
     assert not wrong, "; ".join(wrong)
     if "site" in parts and PAGE in stash and stash[PAGE].is_stored:

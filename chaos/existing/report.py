@@ -1,36 +1,22 @@
-"""What the terminal shows of a site that haproof did not build: its drills and its status."""
+"""What the terminal shows of a site that haproof did not build: its drills."""
 
 import json
-import shlex
-import time
-from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import wait
-from dataclasses import replace
-from functools import partial
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from certificate.impact import Impact
 from certificate.names import WATCHED
 from certificate.output.page import RESULTS, VERDICT
 from certificate.prediction import PredictedLoss
-from chaos.diagnosis.cause import Conclusion
-from chaos.diagnosis.cause import SiteState as Answer
 from chaos.evaluation.report import describe_watched
-from chaos.existing.gate import select_open
-from chaos.existing.state import SiteState
-from chaos.faults.journal import Journal
-from chaos.faults.marks import Mark, read_drains, read_marks
-from chaos.record.history import NO_RESPONSE
-from chaos.state import HEALTHY_STATE, UNFINISHED, is_late
-from common import background
-from common.command import spell
 from common.verdict import Finding, Verdict
+from diagnosis.own_site import diagnose_site as diagnose_site  # noqa: PLC0414
+from diagnosis.own_site import format_status as format_status  # noqa: PLC0414
 from existing.advice.text import format_check as format_check  # noqa: PLC0414 - its former place
 from existing.advice.text import format_predictions as format_predictions  # noqa: PLC0414
 from existing.advice.text import format_remedies as format_remedies  # noqa: PLC0414
 from existing.advice.text import wrap as wrap  # noqa: PLC0414
-from existing.cluster.facts import Danger, SiteFacts
-from existing.cluster.session import SiteSession
+from existing.cluster.facts import SiteFacts
 from existing.cluster.weak_points import explain_dependence
 
 HEADINGS = ("machine", "down by", "predicted", "visitors", "lost writes", "result")
@@ -75,52 +61,3 @@ def _describe_result(name: str, result: Path | Finding, facts: SiteFacts) -> tup
         f"{lost} of {sum(one['acknowledged'] for one in writes)}" if is_counted else "-",
         RESULTS.get(verdict, str(verdict)),
     ), "\n".join(notes)
-
-
-def diagnose_site(session: SiteSession, env: str, timeout_s: float) -> tuple[Conclusion, Mapping[str, str]]:
-    """Whether the site works, and the state of each part. `env` is as on the command line."""
-    brief, deadline_s = replace(session, limit_s=timeout_s - 0.5), time.monotonic() + timeout_s
-    reading = [background.start(partial(read, brief)) for read in (read_marks, read_drains)]
-    states = SiteState(brief).states(timeout_s)
-    done = wait(reading, max(0, deadline_s - time.monotonic())).done
-    marks = [mark for one in done if not one.exception() for mark in one.result()]  # `states` has such errors
-    others = {name: state for name, state in states.items() if state != HEALTHY_STATE and name != "site"}
-    wrong = [f"{name}: {state}" for name, state in others.items() if not is_late(state)]
-    degraded = [
-        one.text for one in select_open(session.facts.risks, session.site.chaos) if one.danger is Danger.DEGRADED
-    ]
-    if degraded and not others:
-        wrong, states = degraded, {**states, "stores": "; ".join(degraded)}
-    commands: list[str] = []
-    if session.mismatch:
-        return Conclusion(Answer.UNKNOWN, f"The kubeconfig: {session.mismatch}"), {}
-    if marks or Journal(session.state.journal_file).list_pending():
-        holder = session.state.holder() or next((mark.line.owner for mark in marks if not mark.has_ended), None)
-        wrong.insert(0, f"a drill is at work: {holder}" if holder else f"a drill has left {_name_faults(marks)}")
-        commands += [] if holder else [spell(f"haproof heal --env {shlex.quote(env)}")]
-    if not commands and states["nodes"] + states["replicas"] + states["workloads"] != 3 * HEALTHY_STATE:
-        context = ["--context", name] if (name := session.facts.pin_context(session.site).context) else []
-        kubectl = shlex.join(["kubectl", "--kubeconfig", str(session.site.kubeconfig_file), *context])
-        commands += [] if states["nodes"].startswith(NO_RESPONSE) else [f"{kubectl} get nodes,pods -A -o wide"]
-    if states["site"].startswith(UNFINISHED):
-        return Conclusion(
-            Answer.UNKNOWN, "The visit of the site did not finish.", tuple(commands), tuple(wrong)
-        ), states
-    if states["site"] != HEALTHY_STATE:
-        return Conclusion(Answer.DOWN, f"The site is down: {states['site']}.", tuple(commands), tuple(wrong)), states
-    if wrong:
-        return Conclusion(Answer.REDUCED, f"The site works, but {wrong[0]}.", tuple(commands), tuple(wrong)), states
-    if others:
-        return Conclusion(Answer.REDUCED, f"The site works; these checks did not finish: {', '.join(others)}."), states
-    return Conclusion(Answer.HEALTHY, "The site is healthy."), states
-
-
-def _name_faults(marks: Sequence[Mark]) -> str:
-    return ", ".join(f"“{one.fault}” on {one.label}" for mark in marks for one in mark.line.faults) or "a fault"
-
-
-def format_status(answer: Conclusion, states: Mapping[str, str]) -> str:
-    """For a terminal."""
-    commands = [f"\n    {command}" for command in answer.commands]
-    parts = [wrap(f"{name:<11}{state}", "", " " * 11) for name, state in states.items()]
-    return "\n".join([wrap(answer.sentence, ""), *commands, "", *parts, ""])

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from chaos.existing.front_page import connect_visitor, visit
 from chaos.faults.cutoff import is_up
 from chaos.faults.selection import RoleSnapshot
+from chaos.part_state import PartState
 from chaos.state import (
-    DOWN_PREFIX,
     HEALTHY_STATE,
     VISIT_TIMEOUT_S,
     StateReader,
@@ -73,7 +73,7 @@ class SiteState(StateReader):
         workloads = background.start(lambda: list_unready(read_workloads(self.reader)))
         pods = background.start(lambda: self.reader.list_all("pods"))
         parts: dict[str, Callable[[], str]] = {
-            "machines": lambda: _join(self.list_machines_down(), DOWN_PREFIX),
+            "machines": lambda: PartState.down(self.list_machines_down()),
             "nodes": self._nodes,
             "restarts": lambda: self._list_restarts(pods.result()),
             "endpoints": lambda: self._list_endpoints(pods.result()),

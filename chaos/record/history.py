@@ -15,9 +15,9 @@ from typing import Annotated, Any, Literal, TextIO, TypeVar
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
+from chaos.part_state import NO_RESPONSE as NO_RESPONSE  # noqa: PLC0414 - records have it
 from common.formats import Versioned
 
-NO_RESPONSE = "no answer: "  # prefix of a state that could not be read; the reason follows
 CPU_TIME = "CPU time"  # subject of the state of this computer in records without Pressure
 CPU_TIME_TAKEN = "taken by other virtual machines"
 CLOUDFLARE, EMULATED = "Cloudflare", "emulated"  # subject and state; recorded for targets with a page cache

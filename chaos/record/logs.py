@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from certificate.output.redaction import Redactor
-from chaos.diagnosis.quotes import shorten
 from chaos.record.history import LOGS
 from chaos.state import MALFORMED_ERRORS, UNREACHABLE_ERRORS
 from common import background
+from common.quotes import shorten
 from environments.model import Machine
 from existing.cluster.session import AnySession
 

@@ -6,7 +6,7 @@ from functools import partial
 from pytest_bdd import then
 
 from certificate.outlook import Outlook
-from chaos.diagnosis.quotes import select_errors
+from common.quotes import select_errors
 from environments.model import Backup, MachineBackups
 from environments.roles import Role
 from provisioning.backup.causes import hide_secrets

@@ -7,8 +7,8 @@ from typing import Any
 
 from pytest_bdd import then
 
-from chaos.diagnosis.quotes import shorten
 from chaos.state import list_moving_addresses
+from common.quotes import shorten
 from common.verdict import NotApplicable
 from environments.model import Machine
 from environments.roles import Role

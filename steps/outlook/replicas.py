@@ -7,7 +7,7 @@ from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 from pytest_bdd import then
 
-from chaos.diagnosis.quotes import shorten
+from common.quotes import shorten
 from provisioning.action import read_response_body
 from provisioning.actions.site import NAME, NAMESPACE, SiteDeclared, site_pods
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster, changed_fields

@@ -9,8 +9,8 @@ from pathlib import PurePosixPath
 from pytest_bdd import then
 
 from certificate.outlook import Outlook
-from chaos.diagnosis.checks import list_units
-from chaos.diagnosis.quotes import select_errors
+from common.quotes import select_errors
+from diagnosis.checks import list_units
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.machines import in_parallel

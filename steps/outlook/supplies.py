@@ -9,7 +9,7 @@ from pytest_bdd import then, when
 
 from certificate.outlook import Outlook
 from certificate.record import Usage
-from chaos.diagnosis.checks import FREE_MIN
+from diagnosis.checks import FREE_MIN
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.actions.machines import in_parallel

@@ -17,8 +17,6 @@ from pytest_bdd import given, parsers, then, when
 from certificate.outlook import Outlook
 from certificate.promises import needs_page_cache
 from certificate.pytest_plugin import get_template
-from chaos.diagnosis.cause import Conclusion, SiteState
-from chaos.diagnosis.checks import ANSWER_S, diagnose
 from chaos.drills import DRILLS
 from chaos.page_cache import connect_reader
 from chaos.record.browser import CONSENT_COOKIE
@@ -28,6 +26,8 @@ from common.page import explain_incomplete_page
 from common.page_cache import CacheResult, read_cache_label
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable, NotTested
+from diagnosis.cause import Conclusion, SiteState
+from diagnosis.checks import ANSWER_S, diagnose
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Environment, Machine
 from provisioning.clients.wordpress import Post, WordPressClient, summarize_page

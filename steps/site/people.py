@@ -3,9 +3,9 @@
 import pytest
 from pytest_bdd import then
 
-from chaos.diagnosis.trace import Tracer
 from chaos.state import HEALTHY_STATE, TargetState, is_late
 from common.poll import NotYet, poll
+from diagnosis.trace import Tracer
 from provisioning.session import Session
 
 TRACE_TIMEOUT_S, TIMEOUT_S = 40, 90

@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 import pytest
 
 from certificate.verdict import Outcome
-from chaos.diagnosis.cause import Analysis, Checks, MachineReport
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.report import format_result
 from chaos.faults import hosts
@@ -19,6 +18,7 @@ from chaos.runner import plan_drill
 from chaos.state import HEALTHY_STATE
 from chaos.timers import Timers, data_node_unreachable, in_sequence, sql_node_lost
 from common.verdict import NotTested, Verdict
+from diagnosis.cause import Analysis, Checks, MachineReport
 from environments.placement import place_machines
 from nightly.rotation import list_due_drills
 from provisioning.action import ActionFailed

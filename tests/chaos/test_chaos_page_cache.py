@@ -13,9 +13,6 @@ from certificate.output.page import render_certificate
 from certificate.verdict import Outcome
 from chaos import page_cache
 from chaos.budgets import BudgetContext
-from chaos.diagnosis import checks as status
-from chaos.diagnosis.cause import Analysis, Checks, MachineReport, SiteState
-from chaos.diagnosis.output import parts
 from chaos.drills import DRILLS, FaultStep
 from chaos.evaluation.report import build_verdict, format_result, write_report
 from chaos.faults.selection import RoleSnapshot, select_machines
@@ -28,6 +25,9 @@ from chaos.state import CACHES, HEALTHY_STATE, METALLB
 from chaos.timers import NO_OUTAGE, Timers
 from common.poll import DeadlineExceeded
 from common.verdict import Verdict
+from diagnosis import checks as status
+from diagnosis.cause import Analysis, Checks, MachineReport, SiteState
+from diagnosis.output import parts
 from environments.placement import place_machines
 from environments.roles import Role
 from provisioning.clients.public import PublicHost, PublicResponse

@@ -20,15 +20,15 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from chaos import __main__ as commands
-from chaos.diagnosis import checks as status
-from chaos.diagnosis import command as status_command
-from chaos.diagnosis.cause import Analysis, Checks, Conclusion, MachineReport, SiteState
-from chaos.diagnosis.output import parts, show
 from chaos.faults.journal import PendingHeal
 from chaos.record.history import NO_RESPONSE
 from chaos.state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, run_check
 from common import background
 from common.provider_interface import ProviderDown
+from diagnosis import checks as status
+from diagnosis import command as status_command
+from diagnosis.cause import Analysis, Checks, Conclusion, MachineReport, SiteState
+from diagnosis.output import parts, show
 from environments.load import find_environment, load_environment
 from environments.model import Machine
 from environments.roles import Role
@@ -595,7 +595,7 @@ def test_stopped_lab_is_reported_and_not_started(tmp_path: Path, monkeypatch: py
 def test_new_computer_without_hypervisor_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     """It does not know the target's id yet. Exit code 1 would mean that the site is down."""
     error = HypervisorError("https://pve.example.org:8006 does not answer")
-    monkeypatch.setattr("chaos.diagnosis.glance.glance_at", Mock())
+    monkeypatch.setattr("diagnosis.glance.glance_at", Mock())
     monkeypatch.setattr(status_command, "open_session", Mock(side_effect=error))
     result = CliRunner().invoke(commands.app, ["status"])
     assert (result.exit_code, result.output) == (2, "https://pve.example.org:8006 does not answer\n")

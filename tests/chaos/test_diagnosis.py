@@ -10,15 +10,15 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from chaos.diagnosis import checks as status
-from chaos.diagnosis import trace as tracing
-from chaos.diagnosis.cause import CRASHING, Cause, MachineReport, SiteState, Trace
-from chaos.diagnosis.database import ATTEMPTS_MAX, parse_server, read_server
-from chaos.diagnosis.network import parse_node
-from chaos.diagnosis.output import show
-from chaos.diagnosis.replicas import parse_replicas
-from chaos.diagnosis.trace import Tracer
 from chaos.state import HEALTHY_STATE
+from diagnosis import checks as status
+from diagnosis import trace as tracing
+from diagnosis.cause import CRASHING, Cause, MachineReport, SiteState, Trace
+from diagnosis.database import ATTEMPTS_MAX, parse_server, read_server
+from diagnosis.network import parse_node
+from diagnosis.output import show
+from diagnosis.replicas import parse_replicas
+from diagnosis.trace import Tracer
 from environments.roles import Role
 from provisioning.clients.ssh import CommandResult
 from provisioning.target import manual

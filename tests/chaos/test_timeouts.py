@@ -14,11 +14,11 @@ import urllib3
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.diagnosis import checks as status
-from chaos.diagnosis import glance
-from chaos.diagnosis.cause import Cause, MachineReport, SiteState, Trace
 from chaos.state import HEALTHY_STATE, TIMED_OUT, UNFINISHED, HealthUnknown, require_healthy, run_check
 from common.poll import DeadlineExceeded, NotYet
+from diagnosis import checks as status
+from diagnosis import glance
+from diagnosis.cause import Cause, MachineReport, SiteState, Trace
 from environments.secret import SecretRef
 from provisioning.clients.proxmox import ProxmoxClient, RetryPolicy
 from provisioning.clients.ssh import Unreachable
@@ -182,6 +182,6 @@ def test_first_line_says_what_visitors_get(hang, monkeypatch):
 
 
 def test_first_line_waits_for_no_large_library():
-    command = [sys.executable, "-c", "import sys, chaos.diagnosis.glance; print(*sys.modules)"]
+    command = [sys.executable, "-c", "import sys, diagnosis.glance; print(*sys.modules)"]
     loaded = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True).split()
     assert not {"kubernetes", "cloudflare", "pytest"} & {*loaded}

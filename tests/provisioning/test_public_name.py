@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from chaos.diagnosis import glance
 from chaos.front_page import NO_ADDRESS
+from diagnosis import glance
 from load.run import LoadNotStarted, resolve_target
 from provisioning.bringup import create_actions
 from provisioning.clients.cloudflare import Account

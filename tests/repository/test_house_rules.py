@@ -32,6 +32,7 @@ PACKAGES = (
     "existing",
     "steps",
     "chaos",
+    "diagnosis",
     "load",
     "certificate",
     "lab",
@@ -42,7 +43,7 @@ PACKAGES = (
 MAY_SLEEP = ("common/poll.py", "chaos/record/rates.py", "load/workers/generator.py", "load/workers/precise_timer.py")
 RULES: list[tuple[Rule, Sequence[str]]] = [
     (house_rules.asynchronous, ("steps",)),
-    (house_rules.sleeping, ("common", "steps", "chaos", "provisioning", "existing", "load")),
+    (house_rules.sleeping, ("common", "steps", "chaos", "diagnosis", "provisioning", "existing", "load")),
     (house_rules.knowing_the_lab, tuple(folder for folder in PACKAGES if folder != "lab")),
     (house_rules.swallowing, PACKAGES),
     (house_rules.keeping_state, ("steps",)),

@@ -2,11 +2,11 @@
 
 import pytest
 
-from chaos.diagnosis.cause import SiteState
-from chaos.diagnosis.checks import ANSWER_S, diagnose
 from chaos.state import TargetState
 from common.poll import NotYet
 from common.verdict import Verdict
+from diagnosis.cause import SiteState
+from diagnosis.checks import ANSWER_S, diagnose
 from environments.load import find_environment, load_environment
 from tests.sabotage.layers.page_cache import ALL_REPLICAS_STOPPED
 from tests.sabotage.matrix import MutationResult

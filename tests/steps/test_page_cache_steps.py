@@ -10,8 +10,8 @@ from unittest import mock
 import pytest
 
 from certificate.outlook import Outlook
-from chaos.diagnosis.cause import Conclusion, SiteState
 from chaos.record.browser import HEADERS
+from diagnosis.cause import Conclusion, SiteState
 from lab.mirror.recipes.wordpress import WordPress
 from lab.mirror.store import builds
 from lab.paths import Paths

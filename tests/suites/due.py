@@ -13,7 +13,7 @@ PASSED = "passed"
 # Patterns of paths, in which * also matches a slash.
 PRODUCT = (
     *("certificate/*", "chaos/*", "common/*", "conftest.py", "environments/*", "existing/*", "features/*"),
-    *("haproof/*", "lab/*", "load/*", "nightly/*", "provisioning/*", "steps/*"),
+    *("diagnosis/*", "haproof/*", "lab/*", "load/*", "nightly/*", "provisioning/*", "steps/*"),
 )
 BUILD = ("provisioning/actions/*", "provisioning/nodes/*", "provisioning/bringup.py", "provisioning/build.py")
 FAULTS = ("chaos/faults/*", "chaos/runner.py", "chaos/drills.py", "chaos/schedule.py")
@@ -25,7 +25,7 @@ SCENARIOS = ("features/*", "steps/*")
 WORDPRESS = ("provisioning/php/*", "*/sql_node.py", "*/ndb.py", "lab/mirror/recipes/mysql.py")
 # What a part tests beyond `make test`. The files that its steps name count too. A part without a row tests everything.
 SUBJECTS = {
-    "incidents": ("chaos/diagnosis/*", "chaos/state.py", "chaos/status.py", "haproof/report.py", "*/package_keys.py"),
+    "incidents": ("diagnosis/*", "chaos/state.py", "chaos/status.py", "haproof/report.py", "*/package_keys.py"),
     "neighbours": ("provisioning/target/*", "provisioning/removal.py", "provisioning/edge/*", "*/actions/machines.py"),
     "rebuild": ("provisioning/backup/*", *BUILD),
     "hosts": (*HOSTS, "provisioning/removal.py"),

@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 
+import typer
+
 from common.core_speed import measure_core_speed
 
 PERIOD_NS = 250_000
@@ -66,14 +68,14 @@ def main(percent: str, *module: str) -> int:
     wanted, full = int(percent) / 100, measure_busy_cores()
     command = [sys.executable, "-m", *module]
     if full <= wanted * (1 + TOLERANCE):
-        print(f"the cores have {full:.0%} of the reference speed, and are not slowed", flush=True)
+        typer.echo(f"the cores have {full:.0%} of the reference speed, and are not slowed")
         return subprocess.call(command)
     share = 1 - wanted / full
     for _ in range(ATTEMPTS):
         with take_from_cores(share):
             speed = measure_busy_cores()
             if abs(speed / wanted - 1) <= TOLERANCE:
-                print(f"the cores are slowed from {full:.0%} to {speed:.0%} of the reference speed", flush=True)
+                typer.echo(f"the cores are slowed from {full:.0%} to {speed:.0%} of the reference speed")
                 return subprocess.call(command)
         share = max(share + (speed - wanted) / full, 0)  # the interrupts themselves take time too
     sys.exit(f"The cores could not be slowed to {wanted:.0%}; the last attempt gave {speed:.0%}.")

@@ -30,7 +30,8 @@ function describe_end(): array
         return ['error' => 'WordPress is in maintenance mode', 'file' => ABSPATH . '.maintenance'];
     }
     if (isset($GLOBALS['is_rendered'])) {
-        return ['error' => ($GLOBALS['wpdb']->last_error ?? '') ?: 'PHP reports no error', 'file' => $GLOBALS['template'] ?? ''];
+        $failed = $GLOBALS['wpdb']->last_error ?? '';
+        return ['error' => $failed ?: 'PHP reports no error', 'file' => $GLOBALS['template'] ?? '', 'is_clean' => !$failed];
     }
     $running = array_unique(list_running_files());
     $included = get_included_files();

@@ -1,0 +1,98 @@
+"""The state of a part of a target. Decisions read its `kind`; its text is for people and for records."""
+
+from collections.abc import Iterable
+from enum import Enum, auto
+from typing import Self
+
+NO_RESPONSE = "no answer: "  # prefix of a state that could not be read; the reason follows
+DOWN_PREFIX = "down: "
+STARTING = " (starting)"  # after the name of a database member that has connected, but not joined yet
+
+
+class Kind(Enum):
+    """What a check has found."""
+
+    HEALTHY = auto()
+    FAULT = auto()  # the part has reported a problem that has no kind of its own
+    DOWN = auto()
+    NO_TABLES = auto()
+    NO_TUNNEL = auto()
+    NO_ADDRESS = auto()
+    UNREACHABLE = auto()
+    TOKEN_REJECTED = auto()
+    TIMED_OUT = auto()  # a request took longer than its own time limit
+    UNFINISHED = auto()  # haproof stopped waiting before the check had ended
+
+
+class PartState(str):
+    """A string, as the released functions return it, with the facts that it says.
+
+    `reason` is the text as a part of a sentence. Of kind DOWN, `machines` are down, and `starting` are on their way.
+    """
+
+    kind: Kind
+    reason: str
+    machines: tuple[str, ...]
+    starting: tuple[str, ...]
+
+    def __new__(cls, text: str, kind: Kind = Kind.FAULT, reason: str = "") -> Self:
+        """The reason is the text, unless it is given."""
+        state = super().__new__(cls, text)
+        state.kind, state.reason, state.machines, state.starting = kind, reason or str(text), (), ()
+        return state
+
+    @classmethod
+    def unread(cls, reason: str, kind: Kind = Kind.UNREACHABLE) -> Self:
+        """Of a part that could not be read."""
+        return cls(f"{NO_RESPONSE}{reason}", kind, reason)
+
+    @classmethod
+    def down(cls, names: Iterable[str], starting: Iterable[str] = ()) -> "PartState":
+        """Of a group without the machines `names`, some of which may be `starting`; healthy if none is missing."""
+        names, starting = tuple(names), tuple(starting)
+        if not names:
+            return HEALTHY_STATE
+        state = cls(DOWN_PREFIX + ", ".join(name + STARTING * (name in starting) for name in names), Kind.DOWN)
+        state.machines, state.starting = tuple(name for name in names if name not in starting), starting
+        return state
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the check has found nothing wrong."""
+        return self.kind is Kind.HEALTHY
+
+    @property
+    def is_late(self) -> bool:
+        """Whether haproof only stopped waiting. The part may be healthy, and this computer slow."""
+        return self.kind in (Kind.TIMED_OUT, Kind.UNFINISHED)
+
+    @property
+    def is_unread(self) -> bool:
+        """Whether the part has said nothing about itself."""
+        return self.is_late or self.kind in (Kind.UNREACHABLE, Kind.TOKEN_REJECTED)
+
+
+HEALTHY_STATE = PartState("healthy", Kind.HEALTHY)
+TIMED_OUT = PartState.unread("nothing in time", Kind.TIMED_OUT)
+UNFINISHED = PartState.unread("the check did not finish", Kind.UNFINISHED)
+TOKEN_REJECTED = PartState.unread("TokenRejected", Kind.TOKEN_REJECTED)
+NO_TABLES = PartState("WordPress finds no tables in its database", Kind.NO_TABLES)
+NO_TUNNEL = PartState("no connection to the tunnel", Kind.NO_TUNNEL)
+NO_ADDRESS = PartState("its name has no address", Kind.NO_ADDRESS)
+_FIXED = {str(one): one for one in (HEALTHY_STATE, TOKEN_REJECTED, NO_TABLES, NO_TUNNEL, NO_ADDRESS)}
+
+
+def to_state(value: str) -> PartState:
+    """The value itself, if it is a PartState. Callers of released functions may pass the plain text of one."""
+    if isinstance(value, PartState):
+        return value
+    if value in _FIXED:
+        return _FIXED[value]
+    if value.startswith(NO_RESPONSE):
+        kind = next((late.kind for late in (TIMED_OUT, UNFINISHED) if value.startswith(late)), Kind.UNREACHABLE)
+        return PartState.unread(value.removeprefix(NO_RESPONSE), kind)
+    if value.startswith(DOWN_PREFIX):
+        entries = value.removeprefix(DOWN_PREFIX).split(", ")
+        starting = [entry.removesuffix(STARTING) for entry in entries if entry.endswith(STARTING)]
+        return PartState.down((entry.removesuffix(STARTING) for entry in entries), starting)
+    return PartState(value)

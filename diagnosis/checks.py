@@ -1,0 +1,310 @@
+"""Find out which part of a target is broken, and what to type. Nothing is changed."""
+
+import os
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, wait
+from dataclasses import replace
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import requests
+
+from certificate.output.redaction import Redactor
+from chaos.faults.journal import Journal, PendingHeal
+from chaos.faults.marks import read_marks
+from chaos.part_state import PartState, to_state
+from chaos.state import (
+    HEALTHY_STATE,
+    UNFINISHED,
+    VISIT_TIMEOUT_S,
+    TargetState,
+    list_moving_addresses,
+    list_parts,
+    run_check,
+)
+from common import background
+from common.quotes import select_errors
+from common.timeouts import is_timeout
+from diagnosis.cause import (
+    API_SERVER,
+    CLUSTER_PARTS,
+    CRASHING,
+    ETCD,
+    MASKED,
+    Analysis,
+    Checks,
+    Conclusion,
+    MachineReport,
+    Trace,
+)
+from diagnosis.trace import Tracer
+from environments.model import Environment, Machine
+from environments.roles import ROLES, Role
+from provisioning.action import ActionFailed
+from provisioning.clients.cloudflare import PROTECTED, Account
+from provisioning.clients.disks import build_disk_script, parse_disks
+from provisioning.clients.proxmox import HypervisorError
+from provisioning.clients.public import PublicHost, redirects_to_login
+from provisioning.clients.ssh import HostKeyChanged, Unreachable
+from provisioning.edge.publish import TunnelDeclared
+from provisioning.page_cache.layout import UNIT as CACHE_UNIT
+from provisioning.session import Session
+from provisioning.target.lock import read_holder
+from provisioning.target.state import LockHolder
+
+ANSWER_S = 58.0  # from the start of the process to the answer, at most
+CHECKS_MIN_S = 40.0  # even if Python took long to start
+PROGRESS_S = 5.0  # between lines of progress; each time, the wait ends if the cause is known
+REQUEST_MAX_S = 30.0  # for the report of a machine
+ATTEMPTS = 3  # of a check without a result, while the cause is unknown
+NAMED_MAX = 3  # checks in a line of progress
+MARGIN_S = 0.5  # a single request times out so much before all checks do
+PORTS = {API_SERVER: 6443, ETCD: 2379}  # of what kubelet runs on a control-plane node
+FREE_MIN = 0.01  # of a file system's blocks or inodes; below, it is full for everybody but root
+SLOW = "has not reported its state in time"
+TRACE, HYPERVISOR, LOCK, READERS = "requests to replicas", "hypervisor", "lock", "readers"  # names of checks
+MARKS = "marks of faults"
+PUBLIC, ACCESS, ACCOUNT = "public host", "administration", "Cloudflare"
+Say = Callable[[str], None]
+
+
+class Placement(NamedTuple):
+    """The power state and the host of each machine; empty if the hypervisor does not respond."""
+
+    power: Mapping[str, str]
+    hosts: Mapping[str, str]
+
+
+def list_units(environment: Environment, role: Role) -> tuple[tuple[str, ...], ...]:
+    """The systemd units of a machine, as in `RoleSpec.units`; keepalived only if it must have a virtual address."""
+    cache = ((CACHE_UNIT,),) if environment.page_cache and role is Role.TUNNEL else ()
+    return ROLES[role].units + cache + ((("keepalived",),) if role in list_moving_addresses(environment) else ())
+
+
+def build_report_script(environment: Environment, machine: Machine) -> str:
+    """A script that prints the state of a machine's services, their errors, its listening ports and free disk space."""
+    units = " ".join(chain.from_iterable(list_units(environment, machine.role)))
+    # cloudflared keeps running when it cannot do its work.
+    is_well = "false" if machine.role is Role.TUNNEL else "systemctl is-active -q $unit"
+    journal = "journalctl -u $unit -n 30 --since -10min --no-pager -q -o cat"
+    return (
+        f"systemctl show -p LoadState -p ActiveState -p SubState -- {units}; ss -Hltn; "
+        f'for unit in {units}; do {is_well} || {journal} | sed "s/^/journal $unit /"; done; '
+        f"{build_disk_script(environment, machine)}"
+    )
+
+
+def parse_machine_report(environment: Environment, role: Role, output: str) -> MachineReport:
+    """Parse the output of the script from `build_report_script`."""
+    states = [dict(re.findall(r"^(\w+)=(.*)$", block, re.MULTILINE)) for block in output.split("\n\n")]
+    declared = list_units(environment, role)
+    activity = {
+        unit: _describe_unit(state)
+        for unit, state in zip(chain.from_iterable(declared), states, strict=False)
+        if state.get("LoadState") in ("loaded", MASKED)
+    }
+    stopped = {}
+    for alternatives in declared:
+        there = [unit for unit in alternatives if unit in activity]
+        if there and not any(activity[unit] in ("active", "reloading") for unit in there):
+            stopped[there[0]] = activity[there[0]]
+    if role is Role.CONTROL_PLANE:
+        listening = set(re.findall(r"^LISTEN\s+\d+\s+\d+\s+\S*:(\d+)\s", output, re.MULTILINE))
+        stopped |= {name: "down" for name, port in PORTS.items() if str(port) not in listening}
+    full = (disk.directory for disk in parse_disks(output) if max(disk.used, disk.inodes_used) > 1 - FREE_MIN)
+    journal = [
+        f"journal of {unit}: {line}"
+        for unit in (stopped or activity)
+        for line in select_errors(re.findall(rf"^journal {re.escape(unit)} (.*)$", output, re.MULTILINE))
+    ]
+    return MachineReport(stopped, tuple(full), journal=tuple(journal))
+
+
+def _describe_unit(state: Mapping[str, str]) -> str:
+    if state["LoadState"] == MASKED and state["ActiveState"] != "active":
+        return MASKED
+    return CRASHING if state.get("SubState") == "auto-restart" else state["ActiveState"]
+
+
+def get_process_age_s() -> float:
+    """Seconds since this process started."""
+    started_ticks = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19])  # proc(5): starttime
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - started_ticks / os.sysconf("SC_CLK_TCK")
+
+
+def diagnose(session: Session, env: str, timeout_s: float, say: Say | None = None) -> tuple[Conclusion, Checks]:
+    """Run all checks; returns the answer without secrets, and their results. `env` is as on the command line."""
+    checked = run_checks(session, timeout_s, env, say)
+    answer, hide = Analysis(session.environment, env, checked).answer(), Redactor.of(session.environment).text
+    return replace(answer, sentence=hide(answer.sentence), evidence=tuple(map(hide, answer.evidence))), checked
+
+
+def run_checks(session: Session, timeout_s: float, env: str = "", say: Say | None = None) -> Checks:
+    """Run all checks at once, until the cause is known, for up to `timeout_s`. Changes and locks nothing.
+
+    Checks without a result are repeated: by then, the others no longer compete with them. `say` gets the progress.
+    """
+    environment, deadline_s = session.environment, time.monotonic() + timeout_s
+    results: dict[str, Any] = {}
+    for _ in range(ATTEMPTS):
+        checks = _create_checks(session, env or environment.name, deadline_s - time.monotonic() - MARGIN_S)
+        running = {
+            name: background.start(check)
+            for name, check in checks.items()
+            if name not in results or _is_open(results[name])
+        }
+        while True:
+            wait(running.values(), min(PROGRESS_S, deadline_s - time.monotonic()))
+            results |= {name: running.pop(name).result() for name in list(running) if running[name].done()}
+            analysis, left_s = Analysis(environment, env, _collect(session, results)), deadline_s - time.monotonic()
+            # With a broken control-plane node, Kubernetes may never respond.
+            is_known = analysis.knows_cause and running.keys() <= {*CLUSTER_PARTS, LOCK}
+            if left_s <= 0 or is_known or (analysis.lacks_required_machines and READERS not in running):
+                return analysis.checks
+            if not running:
+                break
+            if say:
+                say(f"Waiting up to {left_s:.0f} s for: {_name_some(list(running))}")
+        if left_s < VISIT_TIMEOUT_S or not any(map(_is_open, results.values())):
+            break
+    return analysis.checks
+
+
+def _create_checks(session: Session, env: str, timeout_s: float) -> Mapping[str, Callable[[], object]]:
+    """Every check, by its name in lines of progress."""
+    environment, brief = session.environment, replace(session, limit_s=min(timeout_s, REQUEST_MAX_S))
+    target = TargetState(replace(session, limit_s=timeout_s)).with_one_listing()
+    checks: dict[str, Callable[[], object]] = {
+        **{name: partial(run_check, check) for name, check in target.create_checks().items()},
+        TRACE: Tracer(target, env, timeout_s).trace,
+        HYPERVISOR: partial(_read_placement, target),
+        LOCK: partial(_read_lock_holder, brief),
+        MARKS: partial(_read_marked_faults, brief, target),
+        **{_name_report(m): partial(_read_machine_report, brief, m) for m in environment.machines},
+    }
+    if environment.page_cache:
+        checks[READERS] = target.readers
+    if environment.edge:
+        visit = background.start(target.public_host)
+        checks[PUBLIC] = visit.result
+        checks[ACCESS] = partial(run_check, partial(_check_access, PublicHost.of(environment.edge), VISIT_TIMEOUT_S))
+        checks[ACCOUNT] = partial(run_check, partial(_check_cloudflare, environment, visit))
+    return checks
+
+
+def _is_open(result: object) -> bool:
+    """Whether a check has ended without saying how its part is."""
+    match result:
+        case str():
+            return to_state(result).is_unread
+        case MachineReport():
+            return result.unknown == SLOW
+        case Trace():
+            return _is_open(result.editors) or not all(cause.certain for cause in (*result.pages, *result.writes))
+        case Placement():
+            return not result.power
+    return False
+
+
+def _collect(session: Session, results: Mapping[str, Any]) -> Checks:
+    """The results so far; all other checks are UNFINISHED."""
+    environment, journal = session.environment, Journal(session.state.journal_file)
+    placement = results.get(HYPERVISOR, Placement({}, {}))
+    states = {name: results.get(name, UNFINISHED) for name in list_parts(environment)}
+    reports = {m.name: results.get(_name_report(m), MachineReport(unknown=SLOW)) for m in environment.machines}
+    outside = UNFINISHED if environment.edge else HEALTHY_STATE
+    return Checks(
+        states,
+        placement.power,
+        {name: report for name, report in reports.items() if report is not None},
+        # Without a public side, all visitors are inside.
+        public=results.get(PUBLIC, UNFINISHED) if environment.edge else states["site"],
+        access=results.get(ACCESS, outside),
+        account=results.get(ACCOUNT, outside),
+        pending=[*dict.fromkeys([*journal.list_pending(), *results.get(MARKS, ())])],
+        healer_log=journal.log if journal.log.exists() else None,  # exists only if the healer failed
+        holder=session.state.holder(),
+        remote_holder=results.get(LOCK),
+        trace=results.get(TRACE, Trace(UNFINISHED)),
+        hosts=placement.hosts,
+        readers=results.get(READERS, {}),
+    )
+
+
+def _name_report(machine: Machine) -> str:
+    return f"SSH to {machine.name}"
+
+
+def _name_some(names: Sequence[str]) -> str:
+    more = len(names) - NAMED_MAX
+    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _read_placement(target: TargetState) -> Placement:
+    try:
+        return Placement(target.power(), target.hosts())
+    except HypervisorError:
+        return Placement({}, {})
+
+
+def _read_lock_holder(session: Session) -> LockHolder | None:
+    """The run that has locked the target, on any machine."""
+    try:
+        return read_holder(session.environment, session.hypervisor)
+    except HypervisorError:
+        return None
+
+
+def _read_marked_faults(session: Session, target: TargetState) -> list[PendingHeal]:
+    try:
+        marks = read_marks(session, target.listing.result() if target.listing else None)
+        return [fault for mark in marks for fault in mark.line.faults]
+    except HypervisorError:
+        return []
+
+
+def _read_machine_report(session: Session, machine: Machine) -> MachineReport | None:
+    """None if the machine cannot be reached."""
+    try:
+        return parse_machine_report(
+            session.environment,
+            machine.role,
+            session.shell.run(machine, build_report_script(session.environment, machine)).stdout,
+        )
+    except HostKeyChanged:
+        return MachineReport(unknown="shows another SSH host key than before")
+    except Unreachable as error:
+        if "Permission denied" in error.output:
+            return MachineReport(unknown=f"refuses the SSH key of {session.environment.ssh.user}")
+        return MachineReport(unknown=SLOW) if is_timeout(error) or not error.output else None
+
+
+def _check_access(public: PublicHost, timeout_s: float) -> str:
+    """HEALTHY_STATE if Access protects the administration, otherwise what is wrong."""
+    reply = public.get(f"/{PROTECTED[-1]}", timeout_s=timeout_s)
+    if redirects_to_login(reply.status, reply.header("Location"), public.name):
+        return HEALTHY_STATE
+    if reply.status >= requests.codes.bad_request:
+        return PartState.unread(f"HTTP {reply.status}")
+    return "open to everybody"
+
+
+def _check_cloudflare(environment: Environment, visit: "Future[str]") -> str:
+    """HEALTHY_STATE if Cloudflare leads from the public host to the site, otherwise what is wrong.
+
+    Its API is asked only if the `visit` of the public host fails: loading its client takes seconds of CPU
+    time from the other checks. Raises ActionFailed if the API does not respond or refuses.
+    """
+    if visit.result() == HEALTHY_STATE:
+        return HEALTHY_STATE
+    try:
+        missing = TunnelDeclared(Account(environment)).pending()
+    except ActionFailed as error:
+        if error.__cause__:  # Python's link to the API client's error: the API did not respond, or refused
+            raise
+        return error.reason.partition(";")[0]
+    return f"not as declared: {', '.join(missing)}" if missing else HEALTHY_STATE
