@@ -13,7 +13,7 @@ import pytest
 from environments.load import find_environment, read_settings, validate_settings
 from haproof import launcher
 from lab import installation
-from lab.daemon import doctor
+from lab.daemon import doctor, namespace
 from lab.edge import imap
 from lab.paths import Paths
 from tests.lab.test_lab_doctor import SUITABLE_HOST
@@ -161,3 +161,12 @@ def test_missing_extra_names_the_forgotten_option(monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))
     with pytest.raises(SystemExit, match=r"(?s)lacks pyroute2.*add --env FILE.*haproof\[lab\]"):
         launcher.main()
+
+
+@pytest.mark.parametrize("error", [None, PermissionError])
+def test_personality_of_init_is_masked_for_lxcfs_only_if_it_is_unreadable(tmp_path, monkeypatch, error):
+    monkeypatch.setattr(Path, "read_bytes", Mock(side_effect=error))
+    monkeypatch.setattr(namespace, "mount", mount := Mock())
+    namespace.mask_init_personality(placeholder := tmp_path / "personality")
+    mounts = [(Path(source).read_text(), str(target)) for (source, target), _ in mount.call_args_list]
+    assert (mounts, placeholder.exists()) == ([("00000000\n", "/proc/1/personality")] * bool(error), bool(error))
