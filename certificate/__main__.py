@@ -35,6 +35,14 @@ def verify(
 
 
 @app.command()
+def example() -> None:
+    """Show where the recording of a certificate is; needs no target."""
+    from certificate import commands
+
+    commands.show_example()
+
+
+@app.command()
 def judge(folder: Folder) -> None:
     """Evaluate the scenarios' results again; needs no target.
 

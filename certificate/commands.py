@@ -24,6 +24,7 @@ from environments.load import EnvironmentInvalid, find_environment, read_setting
 CHANGED, UNREADABLE, UNKNOWN_KEY = 1, 2, 3  # exit codes
 CLOCK_SKEW_S = 300
 WIDTH = 80
+EXAMPLE = Path(__file__).with_name("example.html")
 LETTERS = {"proven": "+", "refuted": "-", "inconclusive": "?", "not tested": "n"}
 
 
@@ -88,6 +89,11 @@ def _mismatches(record: Record, environment: str, age_max_s: float | None) -> li
     if age_max_s is not None and age_s < -CLOCK_SKEW_S:
         mismatches.append("--max-age: the run ended in the future; check the clock of this machine")
     return mismatches
+
+
+def show_example() -> None:
+    """Name the recorded certificate."""
+    typer.echo(f"A recording of a run on the embedded lab. Open it in a browser:\n{EXAMPLE.resolve().as_uri()}")
 
 
 def judge(folder: Path) -> None:
