@@ -20,7 +20,7 @@ import typer
 from environments.load import find_environment
 from environments.validation import matches_host
 from lab.pve import role
-from tests.support import catalogue
+from tests.support import catalogue, transcripts
 from tests.support import commands as commands_page
 from tests.support.released import list_targets
 
@@ -233,6 +233,12 @@ def test_commands_page_is_up_to_date() -> None:
 def test_pages_of_promises_and_drills_are_up_to_date() -> None:
     for page, text in catalogue.render_pages().items():
         assert page.read_text() == text, "run `python -m tests.support.catalogue`"
+
+
+def test_each_recorded_command_has_its_output():
+    blocks = [block for page in PAGES for block in transcripts.BLOCK.finditer(page.read_text())]
+    assert blocks
+    assert [block[3] for block in blocks if block[0] == block[1] or "Traceback" in block[0]] == []
 
 
 def test_index_links_every_page() -> None:

@@ -1,0 +1,53 @@
+"""Records the output in the manual again: `python -m tests.support.transcripts TARGET`.
+
+A `console` block after the comment `<!-- recorded: TARGET -->` has one command and its output. TARGET is the design
+that must be built on the running lab, or `empty` for a lab without machines.
+"""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.support.dumps import create_dump, write_site
+
+ROOT = Path(__file__).parents[2]
+LINES_MAX, TIMEOUT_S = 32, 900
+BLOCK = re.compile(r"(<!-- recorded: (\w+) -->\n```console\n\$ (.*)\n)(?s:.*?)(?=^```$)", re.MULTILINE)
+EXAMPLE = re.compile(r"<!-- file: ([\w.-]+) -->\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+def run(command: str, page: str) -> str:
+    """The output at 80 columns, in a new folder with the files that `page` shows after `<!-- file: NAME -->`."""
+    with TemporaryDirectory() as folder:
+        for name, text in EXAMPLE.findall(page):
+            (Path(folder) / name).write_text(text)
+        (site := Path(folder) / "old-site").mkdir()
+        write_site(site, create_dump(prefix="blog_"))
+        variables = os.environ | {"PYTHONPATH": str(ROOT), "COLUMNS": "80", "HAPROOF_COMMAND": "haproof"}
+        output = subprocess.run(
+            [sys.executable, "-m", *shlex.split(command)],
+            cwd=folder,
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        ).stdout
+    lines = [line.rstrip() for line in output.replace(f"{folder}/", "").strip("\n").splitlines()]
+    return "".join(f"{line}\n" for line in (lines if len(lines) <= LINES_MAX else ["…", *lines[1 - LINES_MAX :]]))
+
+
+def record(page: str, target: str) -> str:
+    """The page with new output in the blocks for `target`."""
+    return BLOCK.sub(lambda block: block[1] + run(block[3], page) if block[2] == target else block[0], page)
+
+
+if __name__ == "__main__":
+    for file in sorted((ROOT / "docs").rglob("*.md")):
+        file.write_text(record(file.read_text(), sys.argv[1]))
