@@ -8,7 +8,7 @@ from certificate.tolerances import PAGE_RESPONSE_MAX_S
 
 # For each way to the site, two probes: of its address 20 times a second, and of a complete page once a second.
 ADDRESS_AND_PAGES: Mapping[str, tuple[str, str]] = {"public": ("public", "page/public"), "inside": ("vip", "page/vip")}
-# With a page cache, those are about people who need WordPress, and these about readers of stored pages.
+# With a page cache, those are about people who need WordPress, and these about readers of cached pages.
 READERS_AT: Mapping[str, str] = {"public": "reader/public", "inside": "reader/vip"}
 DRAIN = "drain"  # the name of that fault
 NOT_DRAINED = "was not drained"
@@ -86,7 +86,7 @@ class VisitorLoss:
 
 @dataclass(frozen=True)
 class ReaderImpact:
-    """What readers of stored pages lost on each way, or None if that was not measured.
+    """What readers of cached pages lost on each way, or None if that was not measured.
 
     `is_emulated`: the public way leads through an emulated Cloudflare.
     """
@@ -110,15 +110,15 @@ class ReaderImpact:
     def noticed(self) -> str:
         """What they noticed on each way, in a few words; empty if it was nothing."""
         public = "through the emulated Cloudflare" if self.is_emulated else "at the public host"
-        ways = {"inside": self.inside, public: self.public}
+        ways = {"on the LAN": self.inside, public: self.public}
         return "; ".join(f"{way}, {loss}" for way, loss in ways.items() if loss and any(loss.lost))
 
     @property
     def sentence(self) -> str:
         """The same as a sentence."""
         if not self.inside:
-            return "What readers of stored pages noticed was not measured."
-        return f"Readers of stored pages{f': {self.noticed}' if self.noticed else ' noticed nothing'}."
+            return "What readers of cached pages noticed was not measured."
+        return f"Readers of cached pages{f': {self.noticed}' if self.noticed else ' noticed nothing'}."
 
 
 @dataclass(frozen=True)
@@ -179,7 +179,7 @@ class Impact:
 
     @property
     def sentence(self) -> str:
-        """What visitors noticed, in one sentence; others say what readers of stored pages and editors lost."""
+        """What visitors noticed, in one sentence; others say what readers of cached pages and editors lost."""
         editors = f" {_count(self.failed_writes, 'write', 'of editors failed')}." if self.failed_writes else ""
         editors += f" {self.editors.capitalize()}." if self.editors else ""
         if self.readers:
@@ -193,7 +193,9 @@ class Impact:
         if not any(loss.lost):
             return f"Visitors{which} noticed nothing."
         # If one way was unaffected, name the visitors of the other.
-        who = {"inside": "Visitors of the public host", "public": "Visitors inside"}.get(self.unaffected, "Visitors")
+        who = {"inside": "Visitors of the public host", "public": "Visitors on the LAN"}.get(
+            self.unaffected, "Visitors"
+        )
         who += which
         if loss.down_s:
             takeover = "; nothing took over" if loss.until_repaired else ""

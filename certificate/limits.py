@@ -50,7 +50,7 @@ def describe_page_cache(environment: Environment) -> str:
     names = " and ".join(machine.name for machine in environment.cache_machines)
     return (
         f"Visitors reach the replicas through a page cache on {names}, not through MetalLB. P4 is tested at MetalLB's "
-        f"own address, {environment.service_address}. No stored page counts as a response of WordPress."
+        f"own address, {environment.service_address}. No cached page counts as a response of WordPress."
     )
 
 

@@ -5,13 +5,13 @@ from collections.abc import Collection, Mapping
 from environments.roles import ROLES
 
 SERVICES: Mapping[str, str] = {
-    "reader/public": "stored pages, public",
-    "reader/vip": "stored pages, inside",
+    "reader/public": "cached pages, public",
+    "reader/vip": "cached pages, LAN",
     "public": "site, public",
-    "vip": "site, inside",
+    "vip": "site, LAN",
     "public/patient": "site, public, within 20 s",
     "page/public": "pages, public",
-    "page/vip": "pages, inside",
+    "page/vip": "pages, LAN",
     "origin": "site, MetalLB's address",
     "write/post": "posts by editors",
     "write/upload": "uploads by editors",

@@ -61,6 +61,6 @@ TOLERANCES = (
 )
 # Of a target with a page cache.
 CACHE_TOLERANCES = (
-    f"For stored pages, no failed request is forgiven. While another cache takes over, a pause of {RESPONSE_MAX_S:g} s "
+    f"For cached pages, no failed request is forgiven. While another cache takes over, a pause of {RESPONSE_MAX_S:g} s "
     f"is an outage. Where readers are allowed no outage, a page may take {STORED_PAGE_MAX_S:g} s.",
 )

@@ -318,7 +318,7 @@ def machine_budgets(context: BudgetContext) -> Mapping[str, Budget]:
 def split_host_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     """Both sides take the addresses and keep their tunnels, so requests may reach the side without files and data.
 
-    Readers of stored pages get them from either side.
+    Readers of cached pages get them from either side.
     """
     until_repaired = link_repaired(context.timers, context.hold_s)
     budgets = {**dict.fromkeys(DATA, until_repaired), **apply_to_site(context, until_repaired)}

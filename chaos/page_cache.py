@@ -19,11 +19,11 @@ class StoredResponse(requests.RequestException, FailureSeen):
 def refuse_stored(headers: Mapping[str, str]) -> None:
     """Raise StoredResponse for the headers of a response that WordPress has not made for this request."""
     if (label := read_cache_label(headers)) and label.is_stored:
-        raise StoredResponse(f"a stored page of the cache on {label.machine} instead of WordPress's response")
+        raise StoredResponse(f"a cached page of the cache on {label.machine} instead of WordPress's response")
 
 
 def connect_to_wordpress(environment: Environment, cache: Machine | None = None) -> WordPressClient:
-    """A visitor at the virtual address, or at `cache`, who never gets a stored page: that raises StoredResponse."""
+    """A visitor at the virtual address, or at `cache`, who never gets a cached page: that raises StoredResponse."""
     client = connect_reader(environment, cache)
     if environment.page_cache:
 

@@ -10,7 +10,7 @@ WRITES = ("write/row", *EDITORS)
 ADDRESSES, PAGES = ("vip", "public"), ("page/vip", "page/public")
 VISITORS = (*ADDRESSES, *PAGES)
 PUBLIC_LONG_TIMEOUT = "public/patient"  # the public host, probed with a timeout of 20 s instead of 4 s
-# With a page cache, these get no stored page. Then there are also readers of stored pages, by the service whose pages
+# With a page cache, these get no cached page. Then there are also readers of cached pages, by the service whose pages
 # they read, and the small file at MetalLB's own address.
 READER_OF: Mapping[str, str] = {"page/vip": READERS_AT["inside"], "page/public": READERS_AT["public"]}
 READERS, ORIGIN = tuple(READER_OF.values()), "origin"

@@ -394,7 +394,7 @@ class TargetState(StateReader):
         return run_check(partial(check_public_host, public.name, request))
 
     def readers(self, timeout_s: float = VISIT_TIMEOUT_S) -> Mapping[str, str]:
-        """What visitors without cookies get `inside` and at the `public` host: a stored front page is enough."""
+        """What visitors without cookies get `inside` and at the `public` host: a cached front page is enough."""
         environment = self.session.environment
         ways = {"inside": partial(check_site, connect_reader(environment))}
         if environment.edge:

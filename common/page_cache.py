@@ -1,4 +1,4 @@
-"""What a response says about the page cache that it came through, and how a request gets past stored pages."""
+"""What a response says about the page cache that it came through, and how a request gets past cached pages."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ LIFETIME_S, GRACE_S, OUTAGE_GRACE_S = 10, 10, 6 * 3600
 class CacheResult(StrEnum):
     """Where a response came from."""
 
-    HIT = "hit"  # a stored page within its lifetime
+    HIT = "hit"  # a cached page within its lifetime
     STALE = "stale"  # an older one
     MISS = "miss"  # from WordPress, for a request whose response may be stored
     BYPASS = "bypass"  # from WordPress, for any other request

@@ -211,14 +211,14 @@ class Analysis:
     def _conclude_down_outside(self, machines: Sequence[Cause], edge: Sequence[Cause], *, offline: bool) -> Conclusion:
         """The site responds at its virtual address, and not at the public host."""
         if offline:
-            sentence = "The site works inside; unknown for visitors: this computer does not reach Cloudflare."
+            sentence = "The site works on the LAN; unknown for visitors: this computer does not reach Cloudflare."
             return Conclusion(
                 SiteState.UNKNOWN, sentence, (f"curl -v https://{self.environment.public_side.public_host}/",)
             )
         tunnel = [cause for cause in _select_certain(machines) if cause.machine and cause.machine.role is Role.TUNNEL]
         is_cut_off = len(tunnel) == len(self.environment.with_role(Role.TUNNEL))
         causes = tunnel if is_cut_off else _select_certain(self.checks.trace.pages) or edge
-        return self._conclude_down("The site is down for visitors, and works inside", causes, machines)
+        return self._conclude_down("The site is down for visitors, and works on the LAN", causes, machines)
 
     def _conclude_down_inside(self, machines: Sequence[Cause], reported: Sequence[Cause]) -> Conclusion:
         """The site does not respond at its virtual address either."""
@@ -235,7 +235,7 @@ class Analysis:
         others = [*machines, *reported]
         causes = causes or (database if is_lost else _select_certain(traced)) or _select_certain(others)
         is_read = {to_state(state).kind for state in self.checks.readers.values()} == {Kind.HEALTHY}
-        start = "The site is down, apart from stored pages" if is_read else "The site is down"
+        start = "The site is down, apart from cached pages" if is_read else "The site is down"
         return self._conclude_down(start, causes or [*traced, *others], machines)
 
     def _conclude_down(self, start: str, causes: Sequence[Cause], others: Sequence[Cause]) -> Conclusion:

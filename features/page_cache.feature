@@ -46,7 +46,7 @@ Feature: The page cache
       When one reader unlocks it through each cache
       Then another reader gets the form from each cache
 
-  Rule: Stored pages hide neither a change nor an outage
+  Rule: Cached pages hide neither a change nor an outage
 
     # https://github.com/roots/trellis/issues/1551
     @disruptive
@@ -60,5 +60,5 @@ Feature: The page cache
     @disruptive @long
     Scenario: Without the database, readers get pages and status reports the failure
       When readers and status look at the site while the whole database is without power
-      Then each cache has served the stored front page
+      Then each cache has served the cached front page
       And status has reported that the site is down

@@ -291,7 +291,7 @@ def _get_editors_s(failure: DrillView) -> tuple[bool, float]:
 
 
 def _summarize_readers(failures: Sequence[DrillView]) -> str:
-    """The worst that readers of stored pages noticed of one machine or host; empty if no drill has measured that."""
+    """The worst that readers of cached pages noticed of one machine or host; empty if no drill has measured that."""
     rounds = [
         (not failure.is_in_doubt, loss, names[0], readers.is_emulated and loss is readers.public)
         for failure in failures

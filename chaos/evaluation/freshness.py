@@ -1,4 +1,4 @@
-"""How old a stored page may be: older than the cache's manual promises only while WordPress fails or hangs."""
+"""How old a cached page may be: older than the cache's manual promises only while WordPress fails or hangs."""
 
 from collections.abc import Iterable, Sequence
 

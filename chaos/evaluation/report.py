@@ -234,7 +234,7 @@ def _build_round_table(history: History, result: DrillResult) -> Table:
 
 
 def _describe_readers_by_round(history: History, result: DrillResult) -> Iterator[str]:
-    """The rounds of which readers of stored pages noticed something."""
+    """The rounds of which readers of cached pages noticed something."""
     for impact in measure_rounds(history, result):
         if impact.readers and impact.readers.noticed:
             yield f"{', '.join(impact.hosts or impact.machines)}: {impact.readers.sentence}"

@@ -73,7 +73,7 @@ class ServiceRound:
         return [probe for probe in self.old_pages if self.faults[0].inject_began_s <= probe.intended_s < self.next_s]
 
     def list_slow_reads(self) -> list[tuple[float, float]]:
-        """From when until when readers waited too long for a stored page, if they are allowed no outage."""
+        """From when until when readers waited too long for a cached page, if they are allowed no outage."""
         if self.limit.service not in READERS or self.limit.seconds:
             return []
         sent = self.list_sent(self.faults[0].inject_began_s, self.next_s)
@@ -154,7 +154,7 @@ def restart_is_taken_over(service: ServiceRound) -> Iterable[str]:
 
 
 def readers_do_not_wait(service: ServiceRound) -> Iterable[str]:
-    """If all stored pages are late, there is no gap between responses, and so no outage."""
+    """If all cached pages are late, there is no gap between responses, and so no outage."""
     if slow_s := [ended_s - began_s for began_s, ended_s in service.list_slow_reads()]:
         sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
         longest_s = max(*slow_s, STORED_PAGE_MAX_S + 0.1)  # never rounded down to the limit

@@ -71,7 +71,7 @@ def _measure_readers(
     faults: Sequence[InjectedFault],
     waits_s: Mapping[str, float],
 ) -> ReaderImpact | None:
-    """What readers of stored pages noticed; None for a target without a page cache."""
+    """What readers of cached pages noticed; None for a target without a page cache."""
     if not any(name in history.header.intervals_s for name in READERS_AT.values()):
         return None
     losses = {

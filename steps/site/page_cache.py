@@ -403,10 +403,10 @@ def check_stored_front_page(reader: WordPressClient) -> list[str]:
     try:
         reply = open_page(reader, "/")
     except requests.RequestException as error:
-        return [f"expected the stored front page, found {type(error).__name__}"]
+        return [f"expected the cached front page, found {type(error).__name__}"]
     label = read_cache_label(reply.headers)
     is_served = label and label.is_stored and not explain_incomplete_page(reply.status_code, reply.content)
-    return failure_unless(bool(is_served), f"expected the stored front page, found {describe_source(reply)}")
+    return failure_unless(bool(is_served), f"expected the cached front page, found {describe_source(reply)}")
 
 
 @when("readers and status look at the site while the whole database is without power", target_fixture="outage_view")
@@ -420,7 +420,7 @@ def look_during_outage(caches: Caches, drills: DrillRunner, request: pytest.Fixt
             guest.session.cookies.set(*CONSENT_COOKIE)
             readers[f"{name}, with a consent cookie"] = partial(check_stored_front_page, guest)
         status = background.start(lambda: diagnose(target, drills.env, ANSWER_S)[0])
-        late = [f"expected the stored front page, found no response within {READER_TIMEOUT_S} s"]
+        late = [f"expected the cached front page, found no response within {READER_TIMEOUT_S} s"]
         views.append(OutageView(background.gather(readers, READER_TIMEOUT_S, late), status.result()))
 
     drills.run_for(request, DRILLS["database-off"], look)
@@ -429,7 +429,7 @@ def look_during_outage(caches: Caches, drills: DrillRunner, request: pytest.Fixt
     return views[0]
 
 
-@then("each cache has served the stored front page")
+@then("each cache has served the cached front page")
 def readers_were_served(outage_view: OutageView) -> None:
     """At its own address: also the cache that has had no visitors."""
     assert_no_failures(outage_view.readers)
@@ -437,6 +437,6 @@ def readers_were_served(outage_view: OutageView) -> None:
 
 @then("status has reported that the site is down")
 def status_was_down(outage_view: OutageView) -> None:
-    """Stored pages do not make it healthy."""
+    """Cached pages do not make it healthy."""
     status = outage_view.status
     assert status.site is SiteState.DOWN, f"expected status to report the site down, found: {status.sentence}"

@@ -455,11 +455,11 @@ def test_slower_recovery_is_detected_among_runs_of_same_environment(
     slow = archive_run(tmp_path, 3, 55.0)
     assert (slow.compared_with, slow.figures_compared) == (3, 1)
     assert str(slow.slower[0]).startswith(
-        "slower than before: worker-power: site, inside unavailable, s: 55.0, usually 40.5; +14.5 (+"
+        "slower than before: worker-power: site, LAN unavailable, s: 55.0, usually 40.5; +14.5 (+"
     )
     other = archive_run(tmp_path, 4, 90.0, "1" * 64)
     assert other.compared_with == 4
-    assert str(other.slower[0]).startswith("slower than before the file was edited: worker-power: site, inside")
+    assert str(other.slower[0]).startswith("slower than before the file was edited: worker-power: site, LAN")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("COLUMNS", "200")
     output = CliRunner().invoke(app, ["history"]).output
@@ -482,7 +482,7 @@ def test_signed_certificate_lists_slower_figures(folder: Path, key: Path, tmp_pa
     write_reports(folder, archive_run(tmp_path, 3, 55.0))
     sign(folder, key)
     page = (folder / "certificate.html").read_text()
-    assert "Slower: worker-power: site, inside unavailable, s: 55.0, usually 40.5" in page
+    assert "Slower: worker-power: site, LAN unavailable, s: 55.0, usually 40.5" in page
     assert Record.read(folder).slower[0].usual == pytest.approx(40.5)
     assert verify(folder, [key]).differences == ()
 

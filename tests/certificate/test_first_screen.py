@@ -99,7 +99,7 @@ def test_readers_get_one_line_with_their_worst_case(tmp_path):
     slow = [Loss(READERS, 0.2, 3, how="slow", delay_s=2.5 + number, number=number) for number in (0, 1)]
     drill = run_drill("cached", "data-node-power", *slow, services=(*PAGES, *READERS), recovery_s=10)
     name = drill.result.faults[1].targets[0]
-    assert f"stored pages At worst slow pages, 3.5 s, without {name}. The table" in show(tmp_path, drill)[0]
+    assert f"cached pages At worst slow pages, 3.5 s, without {name}. The table" in show(tmp_path, drill)[0]
 
 
 def test_wait_of_editors_is_in_the_summary_and_passes_above_its_limit_with_a_word(tmp_path):
@@ -126,4 +126,4 @@ def test_page_says_where_haproof_helped(tmp_path):
 def test_page_states_the_resolution_of_the_measurement(tmp_path):
     show(tmp_path, run_drill("lab", "worker-power", services=(*PAGES, "write/post")))
     page = (tmp_path / "certificate.html").read_text()
-    assert "<b>1 s</b>: pages, public; pages, inside</li><li><b>1.5 s</b>: posts by editors" in page
+    assert "<b>1 s</b>: pages, public; pages, LAN</li><li><b>1.5 s</b>: posts by editors" in page

@@ -84,7 +84,7 @@ BAD_DRILLS = {
         ("file-server-power", [Loss(("write/post",), 70, 5, how="lost")], "lab", (("vip", 5),)),
         "5.0 s allowed by chaos.promises_s",
     ),
-    "owner allows 5 s, only pages are down": (("sql-power", [], "lab", (("vip", 5),)), "pages, inside: back after"),
+    "owner allows 5 s, only pages are down": (("sql-power", [], "lab", (("vip", 5),)), "pages, LAN: back after"),
 }
 
 

@@ -151,10 +151,10 @@ def test_verdict_is_written_before_picture(folder: Path, monkeypatch: pytest.Mon
 def test_judge_command_prints_formulas_only_when_verbose(folder: Path) -> None:
     code, output = run_command("judge", str(folder))
     assert (code, output.startswith("Visitors were without the site for 6.0 s of 7 s allowed. d on lab")) == (0, True)
-    assert "site, inside 6.0 s of 7 s - passed" in output
+    assert "site, LAN 6.0 s of 7 s - passed" in output
     assert "4 x 1.5 s" not in output
     assert (
-        "site, inside (vip): 7 s allowed: 4 x 1.5 s 5.99 s ± 0.10 s from 12.0 s"
+        "site, LAN (vip): 7 s allowed: 4 x 1.5 s 5.99 s ± 0.10 s from 12.0 s"
         in run_command("judge", str(folder), "-v")[1]
     )
 

@@ -348,7 +348,7 @@ def test_drill_waits_for_steady_phase_without_failures(fake_target: FakeTarget) 
     steady = fake_target.history.phase("steady")
     assert steady
     assert steady[0] > max(probe.ended_s for probe in fake_target.history.select(ProbeResult) if not probe.ok)
-    assert "not steady yet: site, inside: failed before the first fault: OSError: HTTP 530" in fake_target.messages
+    assert "not steady yet: site, LAN: failed before the first fault: OSError: HTTP 530" in fake_target.messages
 
 
 def test_failure_during_steady_check_does_not_count(fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -376,7 +376,7 @@ def test_drill_without_steady_phase_is_inconclusive(fake_target: FakeTarget) -> 
     fake_target.get_probe_error = lambda: "OSError: HTTP 530"
     finding = fake_target.run().finding
     assert finding.verdict is Verdict.INCONCLUSIVE
-    assert "early: a steady target: timed out after 2 s; last seen: site, inside: failed" in finding.reason
+    assert "early: a steady target: timed out after 2 s; last seen: site, LAN: failed" in finding.reason
     assert fake_target.history.select(FaultEvent) == ()
     fake_target.assert_healed()
 
@@ -443,8 +443,8 @@ def test_plan_describes_every_step() -> None:
 @pytest.mark.parametrize(
     ("allowed_s", "verdict", "reason"),
     [
-        (300, Verdict.INCONCLUSIVE, r"the drill stopped early: .*without the site \(site, inside\) for \d+ s: .*"),
-        (0.1, Verdict.REFUTED, r"site, inside: back after .*, 0\.1 s allowed"),
+        (300, Verdict.INCONCLUSIVE, r"the drill stopped early: .*without the site \(site, LAN\) for \d+ s: .*"),
+        (0.1, Verdict.REFUTED, r"site, LAN: back after .*, 0\.1 s allowed"),
     ],
 )
 def test_drill_stops_when_site_is_down_too_long(

@@ -111,23 +111,21 @@ def test_outage_within_budget_passes() -> None:
 def test_outage_beyond_budget_fails_with_measured_and_allowed_time() -> None:
     result = evaluate_record(history(power_cut(), probes("vip"), budget(4)))
     assert result.finding.verdict is Verdict.REFUTED
-    assert "site, inside: back after 6.1 s (± 0.10 s), 4.0 s allowed" in result.finding.reason
+    assert "site, LAN: back after 6.1 s (± 0.10 s), 4.0 s allowed" in result.finding.reason
 
 
 @pytest.mark.parametrize("limit", [budget(60), []])
 def test_service_that_never_recovers_fails_with_or_without_limit(limit: list[Event]) -> None:
     result = evaluate_record(history(power_cut(), probes("vip", (12, 41)), limit))
     assert result.finding.verdict is Verdict.REFUTED
-    assert result.finding.reason == (
-        "site, inside: when the target was healthy again, no request succeeded: TimeoutError"
-    )
+    assert result.finding.reason == ("site, LAN: when the target was healthy again, no request succeeded: TimeoutError")
 
 
 def test_outage_that_begins_at_end_of_record_is_inconclusive() -> None:
     """The budget is not used up, and the record does not show whether the service recovered."""
     result = evaluate_record(history(power_cut(), probes("vip", (35, 41)), budget(60)))
     assert result.finding.verdict is Verdict.INCONCLUSIVE
-    assert result.finding.reason == "site, inside: still unavailable when the drill ended"
+    assert result.finding.reason == "site, LAN: still unavailable when the drill ended"
 
 
 def test_replica_that_moved_to_another_worker_need_not_recover() -> None:
@@ -337,15 +335,15 @@ def test_unacknowledged_write_may_be_missing() -> None:
         ([power_cut()], "nothing was probed"),
         ([power_cut(), probes("vip", None, until_s=3)], "too few"),
         ([power_cut(), probes("vip", (2.0, 3.0))], "failed before"),
-        ([power_cut(), probes("sql"), budget(7)], "site, inside: never probed"),
+        ([power_cut(), probes("sql"), budget(7)], "site, LAN: never probed"),
         (
             [power_cut(), probes("vip", None, until_s=11), budget(7)],
-            "site, inside: not probed for 24.1 s from 11.9 s on",
+            "site, LAN: not probed for 24.1 s from 11.9 s on",
         ),
-        ([power_cut(), probes("vip", until_s=29), budget(7)], "site, inside: not probed for 7.1 s from 28.9 s on"),
+        ([power_cut(), probes("vip", until_s=29), budget(7)], "site, LAN: not probed for 7.1 s from 28.9 s on"),
         (
             [power_cut(), create_probes_with_gap("vip", 20, 25), budget(7)],
-            "site, inside: not probed for 5.1 s from 19.9 s on",
+            "site, LAN: not probed for 5.1 s from 19.9 s on",
         ),
         ([power_cut(), probes("vip"), writes("a", error="OSError")], "none could be lost"),
         ([power_cut(), probes("vip"), [Aborted(reason="SSH was lost", at_s=39.0)]], "SSH was lost"),
@@ -405,7 +403,7 @@ def test_outage_prolonged_by_healer_is_inconclusive(
         fault_events.append(fault_events[0].model_copy(update={"step": step, "at_s": at_s}))
     (vip,) = evaluate_record(history(fault_events, probes("vip", down), budget(7))).services
     assert vip.finding.verdict is (Verdict.INCONCLUSIVE if reason else Verdict.REFUTED)
-    assert (reason or "site, inside: back after") in vip.finding.reason
+    assert (reason or "site, LAN: back after") in vip.finding.reason
 
 
 @pytest.mark.parametrize(
@@ -608,7 +606,7 @@ def test_record_of_earlier_version_is_read(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("seconds", "code", "output"),
-    [(7, 0, "Result: passed\n"), (4, 1, "Result: failed: site, inside: back after 6.1 s")],
+    [(7, 0, "Result: passed\n"), (4, 1, "Result: failed: site, LAN: back after 6.1 s")],
 )
 def test_judge_command_evaluates_saved_history(tmp_path: Path, seconds: float, code: int, output: str) -> None:
     (tmp_path / FILE).write_text(to_text(history(power_cut(), probes("vip"), probes("sql"), budget(seconds))))

@@ -90,7 +90,7 @@ def test_dead_wordpress_fails_its_probe_and_not_that_of_readers(site, monkeypatc
 
 def test_stored_page_fails_a_probe_of_wordpress(site):
     probe = create_page_probe(site.wrong)
-    assert [run_probe(probe, 0).error for _ in range(2)][-1] == "OSError: a stored page of the cache on cache01"
+    assert [run_probe(probe, 0).error for _ in range(2)][-1] == "OSError: a cached page of the cache on cache01"
 
 
 def test_readers_are_not_probed_where_nothing_is_stored(site, monkeypatch):
@@ -116,14 +116,14 @@ def test_site_is_not_healthy_while_only_stored_pages_are_served(site, monkeypatc
 def test_cache_that_answers_for_wordpress_is_named(site, monkeypatch):
     target = look_through(site.wrong, monkeypatch)
     assert target.readers() == {"inside": HEALTHY_STATE}
-    assert target.front_page() == "a stored page of the cache on cache01 instead of WordPress's response"
+    assert target.front_page() == "a cached page of the cache on cache01 instead of WordPress's response"
 
 
 def test_stored_page_does_not_make_the_public_host_healthy(monkeypatch):
     label = {"x-cache": ("stale",), "x-cache-name": ("cache01",)}
     get = Mock(return_value=PublicResponse(200, label, b"<html><body><p>Hello</p></body></html>"))
     monkeypatch.setattr(PublicHost, "get", get)
-    assert create_target(environment=CACHED).public_host().startswith("a stored page of the cache on cache01")
+    assert create_target(environment=CACHED).public_host().startswith("a cached page of the cache on cache01")
     assert "Cookie" in get.call_args.args[1]
 
 
@@ -196,8 +196,8 @@ def test_healthy_target_with_a_cache_is_certified():
 @pytest.mark.parametrize(
     ("drill", "loss", "reason"),
     [
-        ("sql-power", Loss(("reader/public",), 5, 0.2), "stored pages, public: back after"),
-        ("connector-power", Loss(("reader/vip",), 0.2, 3.6, how="wait"), "stored pages, inside: unavailable for 3.6"),
+        ("sql-power", Loss(("reader/public",), 5, 0.2), "cached pages, public: back after"),
+        ("connector-power", Loss(("reader/vip",), 0.2, 3.6, how="wait"), "cached pages, LAN: unavailable for 3.6"),
         ("connector-power", Loss(("origin",), 0.2, 4), "site, MetalLB's address: back after"),
         ("announcer-power", Loss(("origin",), 0.2, 30), "site, MetalLB's address: back after"),
         ("worker-power", Loss(("vip",), 1, 5, (1, 4)), "only those in flight may"),
@@ -219,18 +219,18 @@ def record_healthy(drill):
 def test_result_tells_readers_from_people_who_need_wordpress():
     history = record_healthy("file-server-power")
     verdict = build_verdict(history, evaluate(history))
-    sentence = "Readers of stored pages noticed nothing. Visitors who need WordPress were without the site for 36"
+    sentence = "Readers of cached pages noticed nothing. Visitors who need WordPress were without the site for 36"
     assert verdict["visitors"]["sentence"].startswith(sentence)
     assert Impact.read(verdict).sentence == verdict["visitors"]["sentence"]
     text = format_result(history, evaluate(history))
-    assert "stored pages, inside" in text
+    assert "cached pages, LAN" in text
     assert "…" not in text
 
 
 def test_readers_who_wait_while_others_are_served_are_reported():
     history = create_record("connector-power", [Loss(("reader/public",), 0.2, 8, (1, 2), how="wait")], "cached")
     sentence = build_verdict(history, evaluate(history))["visitors"]["sentence"].replace("\N{NO-BREAK SPACE}", " ")
-    assert re.match(r"Readers of stored pages: at the public host, slow pages, (7\.[89]|8\.0) s\.", sentence)
+    assert re.match(r"Readers of cached pages: at the public host, slow pages, (7\.[89]|8\.0) s\.", sentence)
 
 
 def test_certificate_names_the_way_of_visitors_and_the_emulated_figure(tmp_path):
@@ -265,7 +265,7 @@ DEAD = {"replicas": "0 of 3 are Ready", "site": "HTTP 503", CACHES: "a (HTTP 503
     ("states", "public", "site", "words"),
     [
         ({}, HEALTHY_STATE, SiteState.HEALTHY, "every part is healthy"),
-        (DEAD, "HTTP 503", SiteState.DOWN, "down, apart from stored pages: Kubernetes reports of its replicas: 0 of 3"),
+        (DEAD, "HTTP 503", SiteState.DOWN, "down, apart from cached pages: Kubernetes reports of its replicas: 0 of 3"),
         ({CACHES: "a (HTTP 503)"}, HEALTHY_STATE, SiteState.REDUCED, "not through the page cache on a (HTTP 503)"),
         ({METALLB: "HTTP 503"}, HEALTHY_STATE, SiteState.REDUCED, "MetalLB's address 172.31.0.110 fails"),
         ({"site": "no answer: Timeout"}, HEALTHY_STATE, SiteState.REDUCED, "the virtual address 172.31.0.100 fails"),

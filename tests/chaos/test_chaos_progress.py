@@ -19,7 +19,7 @@ def test_failing_services_are_named() -> None:
     failures.read(
         [create_probe("vip", 8, "x"), create_probe("sql", 8, "x"), create_probe("sql", 8.5), create_probe("sql", 9)]
     )
-    assert failures.describe(10) == "fault: site, inside: down for 9 s; database reads: 1 of 3 failed"
+    assert failures.describe(10) == "fault: site, LAN: down for 9 s; database reads: 1 of 3 failed"
 
 
 def test_old_failures_are_dropped() -> None:

@@ -80,7 +80,7 @@ def test_service_without_budget_is_inconclusive() -> None:
 
 def test_no_downtime_step_is_inconclusive_if_budget_allows_downtime() -> None:
     result = create_passing_result(DRILLS["worker-power"])
-    with pytest.raises(Inconclusive, match="allows downtime for pages, inside"):
+    with pytest.raises(Inconclusive, match="allows downtime for pages, LAN"):
         check_downtime(result, ("page/vip",), downtime_allowed=False)
 
 

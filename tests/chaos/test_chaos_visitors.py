@@ -63,7 +63,7 @@ def create_site_probes(down: tuple[float, float] | None, share: int = 1) -> list
         ),
         (
             [probes("public", None), probes("page/public", None), probes("vip"), probes("page/vip")],
-            "Visitors inside were without the site for 6.0 s.",
+            "Visitors on the LAN were without the site for 6.0 s.",
         ),
         # The address serves its file without the database; pages need it.
         (

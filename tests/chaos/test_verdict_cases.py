@@ -116,10 +116,10 @@ def test_cache_hides_wordpress():
 
 
 def test_cache_fails_readers():
-    """Without the file server, readers of stored pages get errors for 3 s."""
+    """Without the file server, readers of cached pages get errors for 3 s."""
     judged = judge(built("cached", "file-server-power"), *FILES_AWAY, Loss(READERS, 12, 3))
     assert judged.word == "failed", judged.text
-    assert "stored pages, public: back after" in judged.text
+    assert "cached pages, public: back after" in judged.text
 
 
 def test_cache_takes_over_late():
@@ -168,7 +168,7 @@ def test_cache_half_wait_unreported():
 
 
 def test_cache_readers_wait():
-    """Without the file server, each stored page takes 9 s for 47 s, where readers are allowed no outage."""
+    """Without the file server, each cached page takes 9 s for 47 s, where readers are allowed no outage."""
     judged = judge(built("cached", "file-server-power"), *FILES_AWAY, Loss(READERS, 0.2, 47, how="slow", delay_s=9))
     assert judged.word == "failed", judged.text
     assert "9.0 s, 4 s allowed" in judged.text

@@ -106,7 +106,7 @@ def test_longer_grace_period_is_worse_and_named(drill):
         "Timers:",
         "  node-monitor-grace-period: 40 s -> 80 s",
     ]
-    assert "| `worker-power: site, inside unavailable, s` | " in Path("summary.md").read_text()
+    assert "| `worker-power: site, LAN unavailable, s` | " in Path("summary.md").read_text()
     code, answer, _ = compare("after", "before")
     assert (code, answer["result"]) == (0, "better")
 

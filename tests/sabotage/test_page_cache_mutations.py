@@ -23,7 +23,7 @@ def test_site_without_replicas_is_neither_healthy_nor_certified_with_full_caches
             TargetState(harness.session).check_healthy()
         answer, _ = diagnose(harness.session, harness.env, ANSWER_S)
         assert answer.site is SiteState.DOWN
-        assert answer.sentence.startswith("The site is down, apart from stored pages")
+        assert answer.sentence.startswith("The site is down, apart from cached pages")
         assert MutationResult(mutation, harness.run_scenarios(mutation.scenarios)).failure == ""
     harness.wait_until_healthy()
     assert {finding.verdict for finding in harness.run_scenarios(mutation.scenarios).values()} == {Verdict.PROVEN}

@@ -222,7 +222,7 @@ def test_wordpress_names_its_posts_and_announces_a_change(site, editor):
         (read_draft, STORE_ALL, "srv-tunnel02: expected .* to be forbidden, found status 200, hit"),
         (unlock, STORE_ALL, "srv-tunnel02: expected the form for the password, found the post's text"),
         (withdraw, KEEP_OLD_PAGES, "srv-tunnel02: expected a feed without the post, found status 200, stale"),
-        (lose_wordpress, NO_OLD_PAGES, "srv-tunnel02: expected the stored front page, found status 50"),
+        (lose_wordpress, NO_OLD_PAGES, "srv-tunnel02: expected the cached front page, found status 50"),
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )

@@ -51,7 +51,7 @@ def test_shoppers_an_editor_and_a_reader_see_nothing_of_each_other(site, pytestc
 
 
 def read_stored_age_s(client, path="/"):
-    """The age of the stored page that a client gets; None if it gets another response, or none."""
+    """The age of the cached page that a client gets; None if it gets another response, or none."""
     try:
         reply = client.request("GET", path, timeout_s=8)
     except requests.RequestException:
