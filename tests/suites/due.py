@@ -57,6 +57,7 @@ SUBJECTS = {
     "interruptions": (*BUILD, "provisioning/target/*", "provisioning/action.py"),
     "repairs": (*BUILD, *FAULTS),
     "pipeline": ("haproof/compare/*", "certificate/history/*", "chaos/baseline.py", *FAULTS),
+    "ci-jobs": ("nightly/*", "chaos/affected.py", "tests/support/ci_jobs.py"),
     "predictions": EXISTING,
     "own-files": ("chaos/own/*", "*/own_drills.py", "haproof/launcher.py", "haproof/scenarios.py", "pyproject.toml"),
     "home": (*EXISTING, *FAULTS),

@@ -224,6 +224,13 @@ _PARTS = (
         (Step(f"{CONTINUED} tests/target/test_pipeline.py"),),
     ),
     Part(
+        "ci-jobs",
+        45,
+        "run the printed CI jobs, and cancel them",
+        (Step(f"{CONTINUED} tests/target/test_jobs_on_lab.py"),),
+        before=(Step("python -m haproof build"),),
+    ),
+    Part(
         "predictions",
         35,
         "predict and drill lab.toml as an existing site",
@@ -330,7 +337,7 @@ SUITES = {
     "busy-false-alarms": ("quiet-busy",),
     "builds": ("interruptions",),
     "changes": ("edits",),
-    "comparisons": ("pipeline",),
+    "comparisons": ("pipeline", "ci-jobs"),
     "healing": ("repairs",),
     "releases": ("upgrades", "takeover"),
     "existing": ("predictions", "own-files", "home", "remedies"),

@@ -5,14 +5,18 @@
 
 import json
 import os
+import shutil
+import signal
 import subprocess
 import sys
 
 import pytest
 
+from common.poll import poll
 from environments.roles import Role
 from tests.support.live_lab import ROOT, wait_until_healthy
-from tests.target.test_wounds import kill_drill_and_healer, run_heal, start_drill, wait_for_recorders
+from tests.target.test_lab_predictions import FILE, OTHERS
+from tests.target.test_wounds import kill_drill_and_healer, list_healers, run_heal, start_drill, wait_for_recorders
 
 pytestmark = [pytest.mark.lab, pytest.mark.faults]
 TIMER = "node-monitor-grace-period"
@@ -39,6 +43,36 @@ def test_another_computer_heals_a_killed_drill_and_leaves_a_machine_that_a_perso
         hypervisor.start(tunnel.vmid)
         run_heal()
     wait_until_healthy(lab_target)
+    wait_for_recorders(tmp_path)
+
+
+def test_another_computer_uncordons_only_the_node_of_a_killed_drain(lab_target, tmp_path):
+    wait_until_healthy(lab_target)
+    core, (drained, other, *_) = lab_target.cluster.core, lab_target.environment.with_role(Role.WORKER)
+    site = FILE.format(kubeconfig=lab_target.state.kubeconfig, lab=lab_target.environment, others=OTHERS)
+    (file := tmp_path / "mine.toml").write_text(site.replace("allowed = true", "allowed = true, drain = true"))
+
+    def list_cordoned():
+        return [node.metadata.name for node in core.list_node().items if node.spec.unschedulable]
+
+    words = ("chaos", "run", f"drain-{drained.name}", f"--env={file}", "--chaos=mine", f"--out={tmp_path}")
+    variables = os.environ | {"XDG_STATE_HOME": str(tmp_path / "lost")}
+    with subprocess.Popen([sys.executable, "-m", "haproof", *words], cwd=ROOT, env=variables) as drill:
+        try:
+            poll("the cordon", lambda: drill.poll() is not None or list_cordoned(), timeout_s=180, interval_s=0.2)
+            (healer,) = list_healers(drill.pid)
+            os.kill(healer, signal.SIGKILL)
+        finally:
+            drill.kill()
+    shutil.rmtree(tmp_path / "lost")
+    try:
+        core.patch_node(other.name, {"spec": {"unschedulable": True}})
+        assert "haproof heal" in run("status", f"--env={file}", XDG_STATE_HOME=str(tmp_path / "status"))[1]
+        code, output = run("heal", f"--env={file}", XDG_STATE_HOME=str(tmp_path / "heal"))
+        assert (code, output, list_cordoned()) == (0, f"healed: drain of {drained.name}\n", [other.name])
+    finally:
+        for node in (drained, other):
+            core.patch_node(node.name, {"spec": {"unschedulable": False}})
     wait_for_recorders(tmp_path)
 
 
