@@ -1,4 +1,4 @@
-"""Records the output in the manual again: `python -m tests.support.transcripts TARGET`.
+"""Records the output in the manual again: `python -m tests.support.transcripts TARGET [PAGE ...]`.
 
 A `console` block after the comment `<!-- recorded: TARGET -->` has one command and its output. TARGET is the design
 that must be built on the running lab, or `empty` for a lab without machines.
@@ -17,6 +17,7 @@ from tests.support.dumps import create_dump, write_site
 ROOT = Path(__file__).parents[2]
 LINES_MAX, TIMEOUT_S = 32, 900
 BLOCK = re.compile(r"(<!-- recorded: (\w+) -->\n```console\n\$ (.*)\n)(?s:.*?)(?=^```$)", re.MULTILINE)
+PROGRESS = re.compile(r"… |✓ .*: no change| *[\d.]+ s  | *\d+ of \d+ s  |(building|drill) .*, \d+ (s|min)")
 EXAMPLE = re.compile(r"<!-- file: ([\w.-]+) -->\n```\w+\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -39,8 +40,16 @@ def run(command: str, page: str) -> str:
             timeout=TIMEOUT_S,
             check=False,
         ).stdout
-    lines = [line.rstrip() for line in output.replace(f"{folder}/", "").strip("\n").splitlines()]
-    return "".join(f"{line}\n" for line in (lines if len(lines) <= LINES_MAX else ["…", *lines[1 - LINES_MAX :]]))
+    return shorten(output.replace(f"{folder}/", ""))
+
+
+def shorten(output: str) -> str:
+    """With one line “…” in place of each run of progress, and of the middle of a long output."""
+    lines = ["…" if PROGRESS.match(line) else line.rstrip() for line in output.strip("\n").splitlines()]
+    lines = [line for line, before in zip(lines, ["", *lines], strict=False) if not line == before == "…"]
+    if len(lines) > LINES_MAX:
+        lines[LINES_MAX // 4 : -LINES_MAX * 3 // 4] = ["…"]
+    return "".join(f"{line}\n" for line in lines)
 
 
 def record(page: str, target: str) -> str:
@@ -49,5 +58,5 @@ def record(page: str, target: str) -> str:
 
 
 if __name__ == "__main__":
-    for file in sorted((ROOT / "docs").rglob("*.md")):
+    for file in [*map(Path, sys.argv[2:])] or sorted((ROOT / "docs").rglob("*.md")):
         file.write_text(record(file.read_text(), sys.argv[1]))
