@@ -278,6 +278,7 @@ def _connect_to_api(daemon: DaemonRecord) -> Any:
     """Move this process into the lab's network, and return a client of its Proxmox VE API."""
     from proxmoxer import ProxmoxAPI
 
+    from common.tls_adapter import OwnCaAdapter
     from lab.daemon import namespace
 
     state = Path(daemon.state)
@@ -285,7 +286,7 @@ def _connect_to_api(daemon: DaemonRecord) -> Any:
     if not addresses:
         _fail(f"no host is up; start one with `haproof lab host on {PVE_NODE}`")
     namespace.join_network_of(daemon.pid)
-    return ProxmoxAPI(
+    api = ProxmoxAPI(
         addresses[0],
         user="root@pam",
         token_name="haproof",
@@ -293,6 +294,8 @@ def _connect_to_api(daemon: DaemonRecord) -> Any:
         verify_ssl=str(state / "pve-root-ca.pem"),
         timeout=30,
     )
+    api._store["session"].mount("https://", OwnCaAdapter())  # proxmoxer has no option for it
+    return api
 
 
 def _select(api: Any, vm: dict[str, Any]) -> Any:

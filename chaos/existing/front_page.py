@@ -14,8 +14,8 @@ from chaos.state import HEALTHY_STATE, NO_TABLES, REDIRECTS_MAX, VISIT_TIMEOUT_S
 from common.cdn import explain_stored
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS
+from common.tls_adapter import OwnCaAdapter
 from environments.site import Site
-from provisioning.clients.tls import OwnCaAdapter
 from provisioning.clients.wordpress import INSTALLER, WordPressClient
 
 WORDPRESS = re.compile(r"/wp-(content|includes|json)\b|api\.w\.org|content=.WordPress")

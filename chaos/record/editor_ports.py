@@ -10,7 +10,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import NewConnectionError
 
 from chaos.record.probe import PORTS_TRIED, source_ports
-from provisioning.clients.tls import OwnCaAdapter
+from common.tls_adapter import OwnCaAdapter
 
 EDITOR_PORTS = range(61_000, 65_536)  # above the range that the kernel uses
 EDITOR_PORTS_PER_S = 10  # at most; then the range lasts for seven minutes

@@ -353,7 +353,7 @@ class KeepAliveProbe(NetworkProbe):
         return connection
 
     def _create_context(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cadata=self.ca or None)
+        return create_tls_context(ca_text=self.ca)
 
 
 class PublicPageProbe(VisitorProbe, KeepAliveProbe):

@@ -12,7 +12,6 @@ import os
 import random
 import resource
 import signal
-import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sized
@@ -38,6 +37,7 @@ from locust.exception import StopUser
 from locust.runners import MasterRunner, WorkerRunner
 
 from common.cpu_priority import prioritize_thread
+from common.tls import create_tls_context
 from common.version import read_release
 from load.brake import Brake, explain_throttling
 from load.plan import Plan
@@ -180,7 +180,7 @@ class ClientPool:
         self._plan = plan
         self._idle: list[Client] = []
         heads: RequestHeads = {}
-        tls_context = ssl.create_default_context(cadata=plan.ca or None)
+        tls_context = create_tls_context(ca_text=plan.ca)
         self.create_client = partial(
             Client,
             site,

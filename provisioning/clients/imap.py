@@ -16,6 +16,7 @@ from email.utils import getaddresses, parseaddr, parsedate_to_datetime
 from bs4 import BeautifulSoup
 
 from common.poll import DeadlineExceeded, poll
+from common.tls import create_tls_context
 from environments.model import Imap
 from provisioning.clients.access import PIN_LIFE_S
 
@@ -138,7 +139,7 @@ class ImapMailbox:
         settings = self.settings
         where = f"{settings.host}:{settings.port}"
         try:
-            context = ssl.create_default_context(cafile=settings.ca)
+            context = create_tls_context(settings.ca)
             with imaplib.IMAP4_SSL(settings.host, settings.port, ssl_context=context, timeout=TIMEOUT_S) as server:
                 if not self._log_in(server):
                     raise MailboxError(

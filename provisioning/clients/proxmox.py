@@ -17,11 +17,11 @@ from urllib3.exceptions import NewConnectionError
 
 from common.background import raise_if_interrupted
 from common.poll import DeadlineExceeded, NotYet, poll
+from common.tls_adapter import OwnCaAdapter
 from environments.model import Hypervisor as Description
 from environments.model import Machine
 from environments.target import Target
 from provisioning.action import ActionFailed
-from provisioning.clients.tls import OwnCaAdapter
 
 LOG = logging.getLogger(__name__)
 TASK_TIMEOUT_S = 600

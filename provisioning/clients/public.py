@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import requests
 from requests.adapters import HTTPAdapter
 
+from common.tls import create_tls_context
 from environments.model import Edge
 from provisioning.clients.public_name import require_record
 
@@ -75,7 +76,7 @@ class PublicHost:
 
     @cached_property
     def _tls_context(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cafile=self.ca)
+        return create_tls_context(self.ca)
 
     def get(
         self, target: str, headers: Mapping[str, str] | None = None, timeout_s: float = TIMEOUT_S

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 from dataclasses import replace
@@ -9,14 +10,17 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import urllib3
 
 from environments.load import find_environment, read_settings, validate_settings
 from haproof import launcher
+from lab import __main__ as commands
 from lab import installation
-from lab.daemon import doctor, namespace
+from lab.daemon import certificates, doctor, namespace
 from lab.edge import imap
 from lab.paths import Paths
 from tests.lab.test_lab_doctor import SUITABLE_HOST
+from tests.support.lab_client import SECRET, LabClient
 
 ROOT = Path(__file__).parents[2]
 FEDORA = 'ID=fedora\nVERSION_CODENAME=""\nPRETTY_NAME="Fedora Linux 43 (Workstation Edition)"'
@@ -170,3 +174,17 @@ def test_personality_of_init_is_masked_for_lxcfs_only_if_it_is_unreadable(tmp_pa
     namespace.mask_init_personality(placeholder := tmp_path / "personality")
     mounts = [(Path(source).read_text(), str(target)) for (source, target), _ in mount.call_args_list]
     assert (mounts, placeholder.exists()) == ([("00000000\n", "/proc/1/personality")] * bool(error), bool(error))
+
+
+def test_commands_of_the_lab_trust_its_ca_under_the_strict_rules_of_python_3_13(tmp_path, monkeypatch):
+    def create_strict_context(create=urllib3.connection.create_urllib3_context, **options):
+        return create(**options, verify_flags=ssl.VERIFY_X509_STRICT)
+
+    monkeypatch.setattr(urllib3.connection, "create_urllib3_context", create_strict_context)
+    monkeypatch.setattr(namespace, "join_network_of", Mock())
+    client = LabClient(tmp_path)
+    certificates.ensure_certificate(client.paths.state, ["pve"], as_pve=True)
+    with client.served() as (port, authority):
+        (authority.parent / "api-token").write_text(SECRET)
+        monkeypatch.setattr(commands, "_list_hosts", lambda _: [{"address": f"127.0.0.1:{port}", "power": "on"}])
+        assert commands._connect_to_api(Mock(state=authority.parent)).nodes.get()[0]["node"] == "pve"

@@ -14,6 +14,7 @@ from rich.console import Console
 from chaos.faults.journal import Journal
 from chaos.state import TargetState
 from common.poll import NotYet, poll
+from common.tls_adapter import OwnCaAdapter
 from environments.load import find_environment, load_environment
 from lab.daemon import namespace
 from lab.daemon.lock import find_running_daemon
@@ -120,7 +121,7 @@ def run_in_lab(function: Callable[[], object]) -> str:
 def create_api_client(env: Path | str = "lab") -> ProxmoxAPI:
     """Return a client of the lab's API; it works only inside the lab's network."""
     description = load_environment(find_environment(str(env))).hypervisor
-    return ProxmoxAPI(
+    api = ProxmoxAPI(
         description.api_url.host,
         user="root@pam",
         token_name="haproof",
@@ -128,6 +129,8 @@ def create_api_client(env: Path | str = "lab") -> ProxmoxAPI:
         verify_ssl=description.ca,
         timeout=30,
     )
+    api._store["session"].mount("https://", OwnCaAdapter())
+    return api
 
 
 def list_machine_names(env: Path | str = "lab") -> list[str]:
