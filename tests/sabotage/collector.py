@@ -18,7 +18,7 @@ class ResultCollector(Certificate):
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session, exitstatus: int) -> None:
         """Write the finding of every selected scenario."""
-        self._finish_unfinished()
+        self._results.finish()
         selected = {_get_scenario_name(item) for item in session.items}
         findings = {s.name: (s.verdict, s.reason) for s in self.scenarios() if s.name in selected}
         self._file.write_text(json.dumps(findings))
