@@ -430,8 +430,8 @@ def _restart_replicas(session: Session, _: Machine) -> None:
 
 
 def _packet_filter(name: str, rule: str, *, mutual: bool = False) -> ShellFault:
-    """A fault that applies a rule of nftables to all packets that arrive from other machines."""
-    inject_script = scripts.filter_packets(rule)
+    """A fault that applies a rule of nftables to all packets that arrive. A `mutual` one also stops the peers' ARP."""
+    inject_script = scripts.filter_packets(rule) + (f"; {scripts.DROP_ARP_FROM_PEERS}" if mutual else "")
     heal_script = f"{scripts.SAVE_FILTER}; {scripts.REMOVE_FILTER}"
     return FilterFault(name, inject_script, heal_script, scripts.NEEDS_NFT, scripts.STILL_FILTERED, mutual=mutual)
 

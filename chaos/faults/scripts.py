@@ -48,7 +48,12 @@ NEEDS_NFT = "command -v nft >/dev/null || echo 'nft is not installed'"
 # Matches MAC addresses, as Pods have IP addresses of their own.
 DROP_FROM_PEERS = f"ether saddr {{ {PEER_MACS} }} counter drop"
 # The rules are in a separate table, so that deleting it undoes them. They also apply to packets for Pods.
-REMOVE_FILTER = "nft delete table inet haproof 2>/dev/null || true"
+REMOVE_FILTER = "nft delete table arp haproof 2>/dev/null || true; nft delete table inet haproof 2>/dev/null || true"
+# Family inet does not see ARP. Across a partition, it would draw a virtual address to a machine that is out of reach.
+DROP_ARP_FROM_PEERS = (
+    "nft add table arp haproof; nft add chain arp haproof inward '{ type filter hook input priority -450; }'; "
+    f"nft add rule arp haproof inward 'arp saddr ether {{ {PEER_MACS} }} drop'"
+)
 # The counters go with the table, so a copy is kept for the drill's record.
 LAST_FILTER = f"{STATE_DIRECTORY}/last-filter"
 SAVE_FILTER = f'if rules=$(nft list table inet haproof 2>/dev/null); then echo "$rules" > {LAST_FILTER} || true; fi'
@@ -72,7 +77,10 @@ _LIMITED = "! systemd-detect-virt --container --quiet || grep -qv ^max /sys/fs/c
 NEEDS_PROCESSORS = f"{_LIMITED}/cpu.max 2>/dev/null || echo 'it has no CPU limit, so its host would be busy as well'"
 NEEDS_MEMORY = f"{_LIMITED}/memory.max 2>/dev/null || echo 'it has no memory limit, so its host would be full as well'"
 # Checks after a fault was undone: each prints a line if something is left.
-STILL_FILTERED = "! nft list table inet haproof >/dev/null 2>&1 || echo 'packets are still dropped'"
+STILL_FILTERED = (
+    "! { nft list table inet haproof || nft list table arp haproof; } >/dev/null 2>&1 "
+    "|| echo 'packets are still dropped'"
+)
 STILL_BUSY = "! systemctl is-active --quiet haproof-busy.service || echo 'its processors are still busy'"
 STILL_FULL = f"! mountpoint -q {MEMORY} || echo 'its memory is still taken'"
 
