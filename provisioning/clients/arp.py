@@ -2,6 +2,7 @@
 
 import json
 import re
+import secrets
 import socket
 import struct
 import subprocess
@@ -22,6 +23,8 @@ BROADCAST = b"\xff" * 6
 # Hardware Ethernet, protocol IPv4, their lengths, operation; then both sides' addresses (RFC 826).
 BODY = struct.Struct("!HHBBH6s4s6s4s")
 HEADER = struct.Struct("!6s6sH")
+SOL_PACKET, PACKET_ADD_MEMBERSHIP, PACKET_MR_UNICAST = 263, 1, 3
+MEMBERSHIP = struct.Struct("iHH8s")  # packet(7): packet_mreq
 ROUNDS = 5
 LISTEN_S = 0.4  # all replies on one segment arrive within milliseconds of each other
 
@@ -34,9 +37,9 @@ class RunnerInterface:
     address: IPv4Address
 
 
-def build_request(mac: bytes, source: IPv4Address, wanted: IPv4Address) -> bytes:
-    """An ARP request for `wanted`, as a broadcast frame."""
-    body = BODY.pack(1, 0x0800, 6, 4, REQUEST, mac, source.packed, bytes(6), wanted.packed)
+def build_request(mac: bytes, source: IPv4Address, wanted: IPv4Address, reply_to: bytes = b"") -> bytes:
+    """An ARP request for `wanted`, as a broadcast frame from `mac`. Replies go there, or to `reply_to`."""
+    body = BODY.pack(1, 0x0800, 6, 4, REQUEST, reply_to or mac, source.packed, bytes(6), wanted.packed)
     return HEADER.pack(BROADCAST, mac, ETHERTYPE_ARP) + body
 
 
@@ -67,14 +70,23 @@ def find_segment(address: IPv4Address) -> RunnerInterface | None:
     return RunnerInterface(str(route["dev"]), IPv4Address(route["prefsrc"]))
 
 
-def send_requests(segment: RunnerInterface, wanted: IPv4Address, rounds: int) -> list[str]:
-    """The MAC address of every reply to `rounds` requests; raises PermissionError without CAP_NET_RAW."""
+def send_requests(segment: RunnerInterface, wanted: IPv4Address, rounds: int, *, aside: bool = False) -> list[str]:
+    """The MAC address of every reply to `rounds` requests; raises PermissionError without CAP_NET_RAW.
+
+    Each reply changes where this computer sends its visitors' requests, unless it is asked for `aside`: then it goes to
+    a MAC address that only this socket listens to. Such a request has no sender address, so its receivers learn none.
+    """
     heard = []
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE_ARP)) as wire:
         wire.bind((segment.interface, ETHERTYPE_ARP))
         mac = wire.getsockname()[4]
+        request = build_request(mac, segment.address, wanted)
+        if aside:
+            other, index = b"\x02" + secrets.token_bytes(5), socket.if_nametoindex(segment.interface)
+            wire.setsockopt(SOL_PACKET, PACKET_ADD_MEMBERSHIP, MEMBERSHIP.pack(index, PACKET_MR_UNICAST, 6, other))
+            request = build_request(mac, IPv4Address(0), wanted, other)
         for _ in range(rounds):
-            wire.send(build_request(mac, segment.address, wanted))
+            wire.send(request)
             until = time.monotonic() + LISTEN_S
             while (left := until - time.monotonic()) > 0:
                 wire.settimeout(left)
@@ -94,7 +106,8 @@ def find_owners(wanted: IPv4Address, shell: Shell, machines: Iterable[Machine], 
     """
     if segment := find_segment(wanted):
         try:
-            return set(send_requests(segment, wanted, rounds))
+            # Some networks, such as Wi-Fi, deliver no frames for another address.
+            return set(send_requests(segment, wanted, rounds, aside=True) or send_requests(segment, wanted, 2))
         except PermissionError:
             pass  # the runner has no root rights: the machines are on the segment too
     device = f"$(ip route get {wanted} | sed -n 's/.* dev \\([^ ]*\\).*/\\1/p')"
