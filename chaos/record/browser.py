@@ -1,5 +1,6 @@
 """What a drill's readers send: a browser's headers, cookies and tracking keys, and requests for files."""
 
+import html
 import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -45,3 +46,10 @@ def list_files(host: str, path: str, page: bytes) -> list[str]:
     """The first style sheets and scripts on `host` that the page at `path` refers to."""
     links = list_links(host, path, page.decode(errors="replace"))
     return list(dict.fromkeys(filter(_FILE.match, links)))[:FILES_MAX]
+
+
+def find_version(file: str, page: bytes) -> str:
+    """The `file` with the query that `page` names it with: an older copy of a page has older versions of its files."""
+    path = file.partition("?")[0]
+    link = re.search(re.escape(path.encode()) + rb"""(\?[!#-&(-;=?-~]*)?["']""", page)
+    return path + html.unescape((link[1] or b"").decode()) if link else file

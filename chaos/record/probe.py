@@ -28,7 +28,7 @@ from typing import Annotated, ClassVar, Literal, NamedTuple
 import pymysql
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
-from chaos.record.browser import FILE_WITHIN_S, Visit, plan_visit
+from chaos.record.browser import FILE_WITHIN_S, Visit, find_version, plan_visit
 from chaos.record.history import FROM_A_CDN, EventWriter, ProbeResult
 from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
@@ -173,8 +173,9 @@ class VisitorProbe(NetworkProbe):
         if self.as_browser and label and label.result is CacheResult.BYPASS:
             cache = ""  # WordPress's own page does not show that the cache has a fresh one
         if visit.file and not problem and time.monotonic() - began_s < FILE_WITHIN_S:
-            status = self.request(visit.file, {**visit.headers, "Accept": "*/*"}).status
-            problem = "" if status == http.client.OK else f"HTTP {status} at {visit.file}"
+            file = find_version(visit.file, body)
+            status = self.request(file, {**visit.headers, "Accept": "*/*"}).status
+            problem = "" if status == http.client.OK else f"HTTP {status} at {file}"
         return Observation(problem, status, cache, headers.get(REPLICA_HEADER.lower(), ""), age_s)
 
     def _explain_wrong_source(self, headers: Mapping[str, str]) -> str:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.record.browser import CONSENT_EVERY, plan_visit
+from chaos.record.browser import CONSENT_EVERY, find_version, plan_visit
 from chaos.record.probe import PageProbe, run_probe
 from chaos.record.services import create_reader_probe
 from tests.support.cached_site import Page, run_sites
@@ -38,3 +38,16 @@ def test_readers_cost_little_outlast_an_outage_and_notice_a_missing_file():
         assert {one.error for one in read()} == {""}
         site.withdraw(FILES[1])
         assert {one.error for one in read()} == {"", f"OSError: HTTP 500 at {FILES[1]}"}
+
+
+@pytest.mark.parametrize(
+    ("page", "file"),
+    [
+        (b"<link href='http://h/a.css?ver=1' />", "/a.css?ver=1"),
+        (b'<link href="/a.css?ver=1&#038;b=2">', "/a.css?ver=1&b=2"),
+        (b'<link href="/a.css.map"><link href="/a.css">', "/a.css"),
+        (b"<p>none</p>", "/a.css?ver=2"),
+    ],
+)
+def test_reader_loads_the_version_of_a_file_that_its_copy_of_the_page_names(page, file):
+    assert find_version("/a.css?ver=2", page) == file
