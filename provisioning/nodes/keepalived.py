@@ -14,6 +14,7 @@ from provisioning.page_cache.layout import CHECK_PATH, EMPTIED, FILLED_CHECK, TU
 
 CONFIG = "/etc/keepalived/keepalived.conf"
 CHECK = "/etc/keepalived/check"
+GIVE_WAY = "/etc/keepalived/give-way"
 REREAD = "/run/haproof-keepalived"  # touched after each reload of the configuration
 
 
@@ -28,12 +29,14 @@ def prepare(job: Job, node: NodeJob) -> None:
     if filled_check := FILLED_CHECK if node.role is Role.TUNNEL else "":
         check = render("check-filled.j2", emptied=EMPTIED)
         write_file("write the check for an empty page cache", filled_check, check, mode="755")
+    write_file("write the step after a split", GIVE_WAY, render("give-way.j2"), mode="755")
     # Visitors wait while the address of a page cache moves, and lose little by it.
     interval_s, failures = (1, 2) if node.role is Role.TUNNEL else (2, 3)
     text = render(
         "keepalived.conf.j2",
         name=node.name,
         check=CHECK,
+        give_way=GIVE_WAY,
         filled_check=filled_check,
         instances=instances,
         interval_s=interval_s,
