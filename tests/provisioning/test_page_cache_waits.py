@@ -94,6 +94,23 @@ def test_guest_waits_for_the_usual_time_of_a_page_and_not_the_last():
         assert run_at_once(create, visit, expected) == expected
 
 
+def test_worker_that_was_slow_gets_neither_of_the_next_two_fetches():
+    def visit(site, _):
+        def respond(request):
+            time.sleep(1.2 * (request.server is site.requests[0].server))
+            return Page()
+
+        site.wordpress = respond
+        while len(site.requests) < 9:
+            site.get()
+            time.sleep(1.5)
+        return "".join("S" if one.server is site.requests[0].server else "-" for one in site.requests)
+
+    with run_sites(workers=2, lifetime_s=0.1, grace_s=600) as create:
+        fetches = run_at_once(create, visit, range(4))
+    assert [one for one in fetches.values() if "SS" in one or "S-S" in one] == []
+
+
 @pytest.mark.parametrize(
     ("delay_s", "visit"), [(12, ("/sitemap.xml",)), (65, ("/wp-admin/", {}, "POST", b"a=1"))], ids=["page", "import"]
 )

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPConnection
@@ -110,10 +110,14 @@ class Site:
 
 
 @contextmanager
-def run_sites(**values):
+def run_sites(workers=1, **values):
     """Yields a function that creates a Site. Probes count as passed, however busy the computer is."""
-    server = Server(("127.0.0.1", 0), Replica)
-    server.sites = {}
-    with run_server(server), run_varnish(server.server_port, **values) as varnish:
+    servers, sites = [Server(("127.0.0.1", 0), Replica) for _ in range(workers)], {}
+    with ExitStack() as running:
+        for server in servers:
+            server.sites = sites
+            running.enter_context(run_server(server))
+        replicas = [server.server_address for server in servers]
+        varnish = running.enter_context(run_varnish(servers[0].server_port, replicas=replicas, **values))
         varnish.run("varnishadm 'backend.set_health *_* healthy'")
-        yield partial(Site, varnish, server.sites)
+        yield partial(Site, varnish, sites)

@@ -50,7 +50,8 @@ def run_varnish(wordpress_port, *changes, name="cache01", job=JOB, **values):
     """The first Varnish in PATH, with the parameters of the unit. Each of `changes` replaces a text of the rules."""
     port = find_free_port()
     tunnel = next(other for other in iter(find_free_port, None) if other != port)
-    vcl = render_vcl(job, name, replicas=[("127.0.0.1", wordpress_port)], listener=("127.0.0.1", tunnel), **values)
+    values = {"replicas": [("127.0.0.1", wordpress_port)], **values}
+    vcl = render_vcl(job, name, listener=("127.0.0.1", tunnel), **values)
     for old, new in changes:
         assert old in vcl, old
         vcl = vcl.replace(old, new)
