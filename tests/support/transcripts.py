@@ -1,7 +1,7 @@
 """Records the output in the manual again: `python -m tests.support.transcripts TARGET [PAGE ...]`.
 
 A `console` block after the comment `<!-- recorded: TARGET -->` has one command and its output. TARGET is the design
-that must be built on the running lab, or `empty` for a lab without machines.
+that must be built on the running lab.
 """
 
 import os
@@ -11,8 +11,6 @@ import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
-
-from tests.support.dumps import create_dump, write_site
 
 ROOT = Path(__file__).parents[2]
 LINES_MAX, TIMEOUT_S = 32, 900
@@ -26,8 +24,6 @@ def run(command: str, page: str) -> str:
     with TemporaryDirectory() as folder:
         for name, text in EXAMPLE.findall(page):
             (Path(folder) / name).write_text(text)
-        (site := Path(folder) / "old-site").mkdir()
-        write_site(site, create_dump(prefix="blog_"))
         variables = os.environ | {"PYTHONPATH": str(ROOT), "COLUMNS": "80", "HAPROOF_COMMAND": "haproof"}
         output = subprocess.run(
             [sys.executable, "-m", *shlex.split(command)],
