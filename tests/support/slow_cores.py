@@ -10,8 +10,8 @@ import shutil
 import statistics
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 
 import typer
@@ -20,8 +20,8 @@ from common.core_speed import measure_core_speed
 
 PERIOD_NS = 250_000
 MAX_SHARE = 0.8  # of each period; the loop below ends after about as much
-TOLERANCE = 0.05
-ATTEMPTS = 4
+TOLERANCE = 0.1
+SAMPLES, SAMPLE_INTERVAL_S = 15, 1
 # Idle cores have pid 0. The kernel accepts only a loop with a bound.
 PROGRAM = """
 profile:us:{period_us} /pid/ {{
@@ -32,20 +32,19 @@ interval:ms:100 {{ if (!@ready) {{ @ready = 1; printf("ready\\n"); }} }}
 """
 
 
-def _sample(_: int) -> float:
-    return statistics.median(measure_core_speed() for _ in range(50))
-
-
-def measure_busy_cores() -> float:
-    """The speed of the cores while all of them are busy."""
-    with ProcessPoolExecutor() as pool:
-        return statistics.fmean(pool.map(_sample, range(os.cpu_count() or 1)))
+def measure_speed() -> float:
+    """The speed of the cores now, from samples that take little of their time."""
+    speeds = []
+    for _ in range(SAMPLES):
+        speeds.append(measure_core_speed())
+        time.sleep(SAMPLE_INTERVAL_S)
+    return statistics.median(speeds)
 
 
 @contextmanager
 def take_from_cores(share: float) -> Iterator[None]:
     """Take a share of every core's time. That ends with this process, also if it is killed."""
-    program = PROGRAM.format(period_us=PERIOD_NS // 1000, wait_ns=round(min(share, MAX_SHARE) * PERIOD_NS))
+    program = PROGRAM.format(period_us=PERIOD_NS // 1000, wait_ns=round(share * PERIOD_NS))
     command = ["setpriv", "--pdeathsig=KILL", "bpftrace", "-q", "-B", "line", "-e", program]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as tracer:
         try:
@@ -62,23 +61,21 @@ def take_from_cores(share: float) -> Iterator[None]:
 
 
 def main(percent: str, *module: str) -> int:
-    """Return the module's exit code."""
+    """Return the module's exit code. The share is corrected as it runs, because a virtual core's own speed varies."""
     if not shutil.which("bpftrace") or os.geteuid():
         sys.exit("Slower cores need root and bpftrace: apt-get install bpftrace")
-    wanted, full = int(percent) / 100, measure_busy_cores()
-    command = [sys.executable, "-m", *module]
-    if full <= wanted * (1 + TOLERANCE):
-        typer.echo(f"the cores have {full:.0%} of the reference speed, and are not slowed")
-        return subprocess.call(command)
-    share = 1 - wanted / full
-    for _ in range(ATTEMPTS):
-        with take_from_cores(share):
-            speed = measure_busy_cores()
-            if abs(speed / wanted - 1) <= TOLERANCE:
-                typer.echo(f"the cores are slowed from {full:.0%} to {speed:.0%} of the reference speed")
-                return subprocess.call(command)
-        share = max(share + (speed - wanted) / full, 0)  # the interrupts themselves take time too
-    sys.exit(f"The cores could not be slowed to {wanted:.0%}; the last attempt gave {speed:.0%}.")
+    wanted, speed, share, speeds = int(percent) / 100, measure_speed(), 0.0, []
+    with subprocess.Popen([sys.executable, "-m", *module]) as process:
+        while process.poll() is None:
+            share = min(max(1 - (1 - share) * wanted / speed, 0), MAX_SHARE)
+            with take_from_cores(share):
+                while process.poll() is None:
+                    speeds.append(speed := measure_speed())
+                    if speed > wanted * (1 + TOLERANCE) or (share and speed < wanted * (1 - TOLERANCE)):
+                        break
+    low, *_, high = statistics.quantiles(speeds * 2, n=10)
+    typer.echo(f"The cores had {statistics.median(speeds):.0%} of the reference speed; mostly {low:.0%} to {high:.0%}.")
+    return process.returncode
 
 
 if __name__ == "__main__":
