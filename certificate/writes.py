@@ -36,8 +36,5 @@ def summarize_writes(drills: Iterable[Drill]) -> str:
 def _count(drill: Drill, keys: Iterable[str]) -> str:
     counts = {kind: sum(len(found.get(key, ())) for key in keys) for kind, found in drill.get("writes", {}).items()}
     names = {kind: WRITE_NAMES.get(kind, kind) for kind in counts}
-    return " and ".join(
-        f"{count} {names[kind].removesuffix('s') if count == 1 else names[kind]}"
-        for kind, count in counts.items()
-        if count
-    )
+    parts = [f"{n} {names[kind].removesuffix('s') if n == 1 else names[kind]}" for kind, n in counts.items() if n]
+    return " and ".join([", ".join(parts[:-1]), parts[-1]] if parts[1:] else parts)

@@ -339,6 +339,7 @@ def locked(doing, force):
         yield True
 healer.recall_any = lambda _: SimpleNamespace(state=state, locked=locked)
 healer.delete_leftovers = lambda _: None
+healer.read_marks = lambda _: []
 healer.PAUSE_MIN_S = 0.1
 Journal.heal = lambda *_: ["power cut of a machine"]
 healer.main(["--env", "lab"])

@@ -395,6 +395,6 @@ def test_own_drill_can_prevent_a_certificate_and_changes_no_promise(verdict, out
 def test_examples_and_steps_of_the_manual_work(read):
     page = (Path(__file__).parents[2] / "docs/own-drills.md").read_text()
     names = [read(example)[0].name for example in re.findall(r"```gherkin\n(.*?)```", page, re.DOTALL)]
-    assert names == re.findall(r"own-[a-z0-9-]+", page)
+    assert names == list(dict.fromkeys(re.findall(r"own-[a-z0-9-]+", page)))
     reference = (Path(__file__).parents[2] / "docs/reference/drills.md").read_text()
     assert re.findall(r"^\| `((?:Given|When|Then) .*?)`", reference, re.MULTILINE) == [*map(str, SENTENCES)]
