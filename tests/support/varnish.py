@@ -30,7 +30,7 @@ def run_script(*steps, replies=(), probes=False, before="", **values):
 server s1 {{
 {exchanges}
 }} -start
-varnish v1 -arg "-a inside=127.0.0.1:0 -a tunnel=127.0.0.1:{port} -p '{QUICK_COMPILER}'" -vcl {{
+varnish v1 -arg "-a tunnel=127.0.0.1:{port} -a inside=127.0.0.1:0 -p '{QUICK_COMPILER}'" -vcl {{
 {vcl.replace("vcl 4.1;", "")}
 }} -start
 {chr(10).join(steps)}
