@@ -44,6 +44,7 @@ class Hypervisor:
     wait_for_power_tasks = Mock()
     config = vms = Mock(return_value={})
     version = Mock(return_value="8")
+    time_s = Mock(return_value=0)
 
     def power(self, vmid):
         return "stopped" if find_switch(vmid).exists() else "running"
