@@ -1,5 +1,6 @@
 """A search with a machine down starts from a healthy target, and leaves one."""
 
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
@@ -10,6 +11,12 @@ from load.run import LoadNotStarted
 from tests.load.test_load import LAB
 
 UNREADY = NotYet("add-ons: deployment/coredns 1 of 2")
+
+
+@pytest.fixture(autouse=True)
+def without_marks(monkeypatch):
+    """The fake sessions have no VMs that could carry one."""
+    monkeypatch.setattr("load.disruptions.leave_mark", lambda *_: nullcontext())
 
 
 @pytest.fixture
