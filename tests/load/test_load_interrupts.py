@@ -11,6 +11,7 @@ from load.plan import Plan
 from load.workers.arrivals import Shape, build_segments
 from tests.common.test_interrupts import discard_interrupt, replace_interrupt
 from tests.load.test_load import LAB
+from tests.load.test_load_disruptions import without_marks  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.usefixtures("_default_handler")
 with_libraries = pytest.mark.parametrize("library", [discard_interrupt, replace_interrupt])
