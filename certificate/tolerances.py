@@ -12,6 +12,9 @@ RESPONSE_MAX_S = 2.0
 PAGE_RESPONSE_MAX_S = 10.0
 # When MetalLB's speaker starts on a node, it claims the virtual address until it has found the other speakers.
 ADDRESS_CLAIM_MAX_S = 0.25
+# After so many served requests in a row, a service is back. While it lacks one of ten replicas, so long a row has a
+# chance of 1 in 37,000.
+SERVED_IN_A_ROW = 100
 # kube-proxy picks a replica at random, so the failures among n requests are binomially distributed. Chance alone
 # exceeds their mean by so many standard deviations about once in a million times.
 SHARE_DEVIATIONS = 5.0
@@ -44,7 +47,8 @@ TOLERANCES = (
     f"{PAGE_RESPONSE_MAX_S:g} s for whole pages, posts and uploads.",
     "An outage may exceed its limit by one interval between two probes: it is not measured more precisely.",
     f"One failed request, or one interruption of up to {ADDRESS_CLAIM_MAX_S:g} s, is shown but does not fail a drill "
-    "if it is the only failure of its service, or the only one while no fault is injected.",
+    "if it is the only failure of its service, or the only one while no fault is injected. If nothing else is "
+    f"forgiven, the same applies to a last failed request that follows {SERVED_IN_A_ROW} served ones.",
     f"The share of failed requests may exceed the share of lost replicas by {SHARE_DEVIATIONS:g} standard deviations, "
     "as requests are sent to replicas at random.",
     f"A service has not recovered if half of its last requests take more than {RESPONSE_MAX_S:g} s, and "

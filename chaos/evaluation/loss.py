@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from certificate.tolerances import ADDRESS_CLAIM_MAX_S, PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
+from certificate.tolerances import ADDRESS_CLAIM_MAX_S, PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SERVED_IN_A_ROW
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
 from chaos.record.history import ProbeResult
@@ -90,6 +90,16 @@ def find_forgiven(outages: Sequence[Outage], faults: Sequence[InjectedFault], un
         case [only] if only.length_s(until_s) <= (2 * only.error_s if only.failed == 1 else ADDRESS_CLAIM_MAX_S):
             return only
     return None
+
+
+def find_stray_request(outages: Sequence[Outage], probes: Sequence[ProbeResult], until_s: float) -> Outage | None:
+    """The last failure of a service, if it is one request and the service was back: it does not prolong the outage."""
+    last = max((outage for outage in outages if outage.failed), key=lambda outage: outage.began_s, default=None)
+    if last is None or last.failed != 1 or last.length_s(until_s) > 2 * last.error_s:
+        return None
+    since_s = max((outage.end_s(until_s) for outage in outages if outage.began_s < last.began_s), default=math.inf)
+    served = sum(probe.ok and since_s <= probe.intended_s and probe.ended_s <= last.began_s for probe in probes)
+    return last if served >= SERVED_IN_A_ROW else None
 
 
 def get_heal_s(faults: Sequence[InjectedFault]) -> float:

@@ -15,6 +15,7 @@ from chaos.evaluation.injected import WITHOUT_OUTAGE, InjectedFault, group_round
 from chaos.evaluation.loss import (
     RoundLoss,
     find_forgiven,
+    find_stray_request,
     get_heal_s,
     is_delay_only,
     measure_round,
@@ -121,7 +122,9 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
     probes, starts_s = measured.probes.get(service, ()), [next_s for _, next_s in group_rounds(faults)]
     own = tuple(start_with_round(outage, starts_s, probes) for outage in measured.outages.get(service, ()))
     since_s = faults[0].inject_began_s if faults else until_s
-    forgiven = None if service in READERS else find_forgiven(own, faults, until_s)
+    forgiven = None
+    if service not in READERS:
+        forgiven = find_forgiven(own, faults, until_s) or find_stray_request(own, probes, until_s)
     waits = _select_waits_for_takeover(own, faults, limits, until_s) if service in READERS else []
     relevant = [
         start_at_fault(outage, since_s, until_s)

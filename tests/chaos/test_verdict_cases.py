@@ -448,8 +448,25 @@ def test_outages_after_the_repair_add_up(length_s, word):
 def test_good_one_stray_request():
     """The site is well 37 s after a worker's loss. One more request fails 18 s later."""
     judged = judge(built("lab", "worker-power"), Loss(("public",), 54.95, 0.1), Loss(SITE, 0.2, 37, (1, 3)))
+    assert judged.word == "passed", judged.text
+    assert "failed for 37.0 s" in judged.text
+    assert [one.forgiven.failed for one in judged.result.services if one.forgiven] == [1]
+
+
+@pytest.mark.parametrize(
+    ("outage_s", "strays"),
+    [
+        pytest.param(37, [(54.95, 0.3)], id="several requests"),
+        pytest.param(37, [(49.95, 0.1), (54.95, 0.1)], id="twice"),
+        pytest.param(46, [(49.95, 0.1)], id="too few were served before"),
+        pytest.param(37, [(54.95, 0.1), (69.95, 0.1)], id="another one is forgiven"),
+    ],
+)
+def test_more_than_one_stray_request_prolongs_the_outage(outage_s, strays):
+    losses = (Loss(("public",), after_s, length_s) for after_s, length_s in strays)
+    judged = judge(built("lab", "worker-power"), *losses, Loss(SITE, 0.2, outage_s, (1, 3)))
     assert judged.word == "failed", judged.text
-    assert "back after 55.1 s" in judged.text
+    assert "back after 5" in judged.text
 
 
 def test_good_cache_takes_over():
