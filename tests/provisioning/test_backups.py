@@ -87,8 +87,8 @@ class BackupMachine:
         for path, text in settings.create_access_files(self.backup).items():
             self.write(path, text.replace("/var/cache", f"{self.folder}/var/cache"))
 
-    def back_up(self, completed: str = COMPLETED.format("now"), host: str = HOST, exit_code: int = 0) -> None:
-        """Create a backup with the script that a build installs, which ends with `exit_code`."""
+    def back_up(self, completed: str = COMPLETED.format("now"), host: str = HOST, exit_code: int = 0) -> str:
+        """Create a backup with the script that a build installs, which ends with `exit_code`; returns its log."""
         self.write("/bin/mysqldump", DUMP + completed)
         script = render(
             "backup.sh.j2",
@@ -103,6 +103,7 @@ class BackupMachine:
         )
         result = self.run(script)
         assert result.exit_code == exit_code, result.stderr
+        return result.stderr
 
     def restore(self, delay: timedelta = timedelta()) -> Snapshot:
         """Restore the newest backup as if `delay` had passed."""
@@ -174,18 +175,55 @@ def test_old_backups_are_deleted_after_a_week(backed_up: BackupMachine) -> None:
     assert list_backup_ages(backed_up) == [0, 0, 6]
 
 
-@pytest.mark.parametrize(("restic_result", "script_result"), [(3, 0), (1, 1)], ids=["file deleted meanwhile", "failed"])
+def fail_with(error, item="/srv/gone.tmp"):
+    """The commands with which restic reports a file that it could not read."""
+    return f"""echo '{{"message_type":"error","error":{error},"during":"archival","item":"{item}"}}' >&2; exit 3"""
+
+
+@pytest.mark.parametrize(
+    ("restic_result", "script_result"),
+    [
+        pytest.param(fail_with('{"Op":"lstat","Path":"/etc","Err":2}', "/etc"), 0, id="file deleted and made again"),
+        pytest.param(fail_with('{"message":"open /etc: no such file or directory"}', "/etc"), 0, id="in restic 0.17"),
+        pytest.param(fail_with("{}"), 0, id="folder deleted meanwhile"),
+        pytest.param("exit 3", 1, id="no file named"),
+        pytest.param("exit 1", 1, id="failed"),
+    ],
+)
 def test_old_backups_are_deleted_whatever_new_backup_returns(
-    backed_up: BackupMachine, restic_result: int, script_result: int
+    backed_up: BackupMachine, restic_result: str, script_result: int
 ) -> None:
     create_old_backup(backed_up, timedelta(days=8))
     backed_up.backup = backed_up.backup.model_copy(update={"keep": {Period.DAILY: 1}})
     (backed_up.folder / "done").unlink()
-    fake = f'#!/bin/sh\n[ "$1" != backup ] || exit {restic_result}\nexec {shutil.which("restic")} "$@"\n'
+    fake = f'#!/bin/sh\n[ "$1" != backup ] || {{ {restic_result}; }}\nexec {shutil.which("restic")} "$@"\n'
     backed_up.write("/bin/restic", fake)
     backed_up.back_up(exit_code=script_result)
     assert list_backup_ages(backed_up) == [0]
     assert (backed_up.folder / "done").exists() is (script_result == 0)
+
+
+@pytest.mark.parametrize("name", ["wp-config.php", "wp-content/uploads", 'R&D "2026".pdf'])
+def test_backup_that_lacks_a_file_fails_and_is_not_restored(backed_up, name):
+    complete = backed_up.restore()
+    (backed_up.folder / "done").unlink()
+    (file := backed_up.folder / "srv/site" / name).touch()
+    file.chmod(0)
+    squashed = "setpriv --bounding-set=-dac_override,-dac_read_search" if os.geteuid() == 0 else ""
+    backed_up.write("/bin/restic", f'#!/bin/sh\nexec {squashed} {shutil.which("restic")} "$@"\n')
+    for _ in range(2):
+        assert f"because it lacks {file.parent}/{file.name[0]}" in backed_up.back_up(exit_code=1)
+    assert not (backed_up.folder / "done").exists()
+    assert list_backups(backed_up.run, backed_up.backup) == [complete]
+    assert len(json.loads(backed_up.run(f"{settings.RESTIC} snapshots --json --tag haproof-incomplete").stdout)) == 1
+
+
+@pytest.mark.parametrize("script", ["rm -r /srv/site", "rm -r /srv/site/*; mkdir /srv/site/lost+found"])
+def test_backup_of_a_folder_without_files_fails(backed_up, script):
+    complete = backed_up.restore()
+    backed_up.run(script)
+    assert "because it lacks all files of" in backed_up.back_up(exit_code=1)
+    assert list_backups(backed_up.run, backed_up.backup) == [complete]
 
 
 def test_missing_backup_is_reported(machine: BackupMachine) -> None:
