@@ -66,7 +66,7 @@ class CiJobs:
     def render_change(self, system: str) -> str:
         """The same for a job that drills, applies the file, drills again, and compares."""
         out, env = CHANGES / self.environment.name, shlex.quote(f"--env={self.env}")
-        script = _render_script("change", env=env, chaos=shlex.join(spell_permission(self.chaos)), out=out, runs=RUNS)
+        script = _render_script("change", env=env, chaos=shlex.join(spell_permission(self.chaos)), out=out)
         return self._render(system, "change", script, out)
 
     def _render(self, system: str, job: str, script: str, out: Path) -> str:
@@ -90,6 +90,7 @@ class CiJobs:
             cron_utc=f"{local.astimezone(UTC).minute} {local.astimezone(UTC).hour} * * *",
             secrets=list_variables(self.environment),
             out=out,
+            runs=RUNS,
             keep_days=settings.keep_days,
             **shared,
         )

@@ -81,6 +81,15 @@ def test_job_installs_haproof_and_writes_its_secrets_to_private_files(create_pip
     assert "HOOK_URL" in pipeline.text
 
 
+def test_variable_of_the_type_file_gives_its_content(create_pipeline, tmp_path):
+    pipeline = create_pipeline()
+    (tmp_path / "variable").write_text(KUBECONFIG)
+    pipeline.variables |= {"HAPROOF_KUBECONFIG": str(tmp_path / "variable"), "HAPROOF_SITE_PASSWORD": "edition"}
+    assert pipeline.run() == 0, pipeline.log.read_text()
+    assert (pipeline.home / ".kube/my config").read_text() == KUBECONFIG
+    assert (pipeline.home / "it's secret/password").read_text() == "edition\n", "the repository has such a file"
+
+
 def test_state_and_keys_reach_the_next_runner_encrypted(create_pipeline, tmp_path):
     pipeline = create_pipeline()
     assert [pipeline.run(), pipeline.run()] == [0, 0]
@@ -117,6 +126,13 @@ def test_job_drills_with_the_old_file_and_applies_nothing_after_a_failure(create
     assert (calls, last.split()[0]) == (CALLS[:count], "heal")
     drills = [line for line in (pipeline.work / "arguments").read_text().splitlines() if line.startswith("chaos")]
     assert all(line.startswith("chaos run worker-power sql-power --runs=3 --seed=1 --env=site") for line in drills)
+
+
+def test_job_for_a_change_takes_the_number_of_runs(create_pipeline):
+    pipeline = create_pipeline(*CHANGE, plan={"drills": ["worker-power"]})
+    pipeline.variables["RUNS"] = "5"
+    assert pipeline.run() == 0, pipeline.log.read_text()
+    assert (pipeline.work / "arguments").read_text().count(" --runs=5 ") == 2
 
 
 def test_change_that_affects_no_drill_is_only_applied(create_pipeline):

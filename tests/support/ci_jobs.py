@@ -1,14 +1,14 @@
 """Runs the commands of a printed job as GitHub and GitLab do, on a runner that keeps only the cache."""
 
-import os
 import re
 import shutil
-import signal
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import mkdtemp
 
+import psutil
 import yaml
 
 from nightly.jobs import KEPT
@@ -29,7 +29,10 @@ class Pipeline:
     system_variables: dict[str, str] = field(default_factory=dict)
 
     def run(self, await_cancel=None):
-        """Return the exit code. `await_cancel` gets the job's process; when it returns, the job is killed."""
+        """Return the exit code. `await_cancel` gets the job's process; when it returns, the job is killed.
+
+        As on GitHub, that kills all of its descendants, and so the healer.
+        """
         self.home = Path(mkdtemp(dir=self.folder))
         self.work, self.log, self.summary = self.home / "work", self.home / "log", self.home / "summary"
         subprocess.run(["git", "clone", "-q", self.repository, self.work], check=True)
@@ -41,13 +44,17 @@ class Pipeline:
 
     def _run_github(self, document, await_cancel):
         ((job,), code) = document["jobs"].values(), 0
+        inputs = (document["on"]["workflow_dispatch"] or {}).get("inputs", {})
+        known = {
+            name: self.variables.get(name.upper(), one["default"]) for name, one in inputs.items()
+        } | self.variables
         paths, is_prepared = self.home / "paths", False
         paths.touch()
         for step in (one for one in job["steps"] if "run" in one):
             condition = step.get("if", "")
             if (code and not condition) or ("prepare" in condition and not is_prepared):
                 continue
-            variables = {name: self._expand(value) for name, value in step.get("env", {}).items()}
+            variables = {name: self._expand(value, known) for name, value in step.get("env", {}).items()}
             variables["PATH"] = ":".join([*paths.read_text().split(), self.path])
             variables |= {"GITHUB_PATH": str(paths), "GITHUB_STEP_SUMMARY": str(self.summary)}
             result = self._run_shell(step["run"], variables, await_cancel if is_prepared and not condition else None)
@@ -62,8 +69,8 @@ class Pipeline:
         self._run_shell("\n".join(job["after_script"]), variables)
         return code
 
-    def _expand(self, value):
-        known = {"built_commit": "HEAD~1", **self.variables}
+    @staticmethod
+    def _expand(value, known):
         return re.sub(r"\$\{\{ \w+\.(\w+) }}", lambda match: known.get(match[1], ""), value)
 
     def _run_shell(self, script, variables, await_cancel=None):
@@ -76,13 +83,23 @@ class Pipeline:
             try:
                 await_cancel(shell)
             finally:
-                os.killpg(shell.pid, signal.SIGKILL)
+                kill_tree(shell.pid)
         return shell.wait()
 
     @staticmethod
     def _copy(source, destination):
         if (source / KEPT).exists():
             shutil.copytree(source / KEPT, destination / KEPT, dirs_exist_ok=True)
+
+
+def kill_tree(pid):
+    """Stop all processes first: none may notice that another has ended."""
+    with suppress(psutil.NoSuchProcess):
+        tree = [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)]
+        for end in (psutil.Process.suspend, psutil.Process.kill):
+            for process in tree:
+                with suppress(psutil.NoSuchProcess):
+                    end(process)
 
 
 def commit(repository, files):
