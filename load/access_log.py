@@ -43,9 +43,11 @@ FORMATS = tuple(
     re.compile(TIME + rest)
     for rest in (
         # Common and combined, also with other fields before the request, or with each field in quotes.
-        r'"?\s[^"]{0,200}+"(?P<method>[^"\s\\]*+) ?+(?P<target>(?:[^"\\]++|\\.)*+)"\s++"?(?P<status>\d{3})(?![\w.])',
+        # In a format of `name=value`, the number after the request need not be the status.
+        r'"?\s[^"]{0,200}+(?<!=)"(?P<method>[^"\s\\]*+) ?+(?P<target>(?:[^"\\]++|\\.)*+)"'
+        r'\s++"?(?P<status>\d{3})(?![\w.])',
         r' (?P<method>[A-Z]+) "(?P<target>[^"]*)" HTTP/[\d.]+ (?P<status>\d{3}) ',  # Kinsta
-        r' \S+ \S+ (?P<status>\d{3}) - (?P<method>[A-Z]+) https? \S+ "(?P<target>[^"]*)"',  # Nginx Proxy Manager
+        r' (?:\S+ \S+ )?(?P<status>\d{3}) - (?P<method>[A-Z]+) https? \S+ "(?P<target>[^"]*)"',  # Nginx Proxy Manager
     )
 )
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")

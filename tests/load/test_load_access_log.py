@@ -97,6 +97,19 @@ def test_only_public_pages_are_replayed(read):
 @pytest.mark.parametrize(
     "line",
     [
+        # After allinurl/goaccess 1109 and 1635. In the first, the size follows the request, and looks like a status.
+        'remote=192.0.2.1 [25/Dec/2026:00:00:00 +0000] status=404 host=example.org request="GET /a/ HTTP/1.1" 200 "-"',
+        "25/Dec/2026:00:00:00 +0000|192.0.2.1|GET /a/ HTTP/1.1|200|-|192.0.2.2",
+    ],
+)
+def test_other_formats_are_refused_and_not_misread(read, line):
+    with pytest.raises(LogUnreadable, match="expected the common or combined log format"):
+        read(f"{line}\n" * 10)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
         'example.org:443 2001:db8::1 - ann [25/Dec/2026:01:00:00 +0100] "GET /café/ HTTP/2.0" 200 5',
         r'192.0.2.1, 192.0.2.2 - - [24/Dec/2026:19:00:00 -0500] "GET /caf\xC3\xA9/ HTTP/1.1" 200 5 "-" "a \"b\""',
         '192.0.2.1 - - [25/Dec/2026:00:00:00 +0000] "GET http://example.org/caf%C3%A9/ HTTP/1.1" 200 5 "-" "-"',
@@ -105,6 +118,11 @@ def test_only_public_pages_are_replayed(read):
         '"192.0.2.1" - "-" "[25/DEC/2026:00:00:00 +0000]" "GET /café/ HTTP/1.0" "200" "5" "-" "-"',
         'example.org 192.0.2.1 [25/Dec/2026:00:00:00 +0000] GET "/café/" HTTP/1.1 200 "-" "-" - "/index.php" - 5',
         '[25/Dec/2026:00:00:00 +0000] - - 200 - GET https example.org "/café/" [Client 192.0.2.1] [Length 5]',
+        # After reports to GoAccess: allinurl/goaccess 2053, 1546, 1660 and 1352.
+        '[25/Dec/2026:00:00:00 +0000] 200 - GET http example.org "/café/" [Client 192.0.2.1] [Length 5] [Gzip -]',
+        '192.0.2.1 - - [25/Dec/2026:00:00:00 +0000]  "GET /café/ HTTP/1.1" 200 5 "-" "-" 1.2 "192.0.2.2, 192.0.2.2"',
+        '192.0.2.1 - - [25/Dec/2026:00:00:00 +0000] "GET /café/ HTTP/1.1" 200 5 "-" "-" 7 "web" "http://10.0.0.3" 2ms',
+        '127.0.0.1 192.0.2.1, 2001:db8::1 - [24/Dec/2026:19:00:00 -0500] "GET /café/ HTTP/1.1" 200 - "-" "-"',
     ],
 )
 def test_formats_of_apache_nginx_and_varnish(read, line):
