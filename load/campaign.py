@@ -64,7 +64,7 @@ from provisioning.session import Session, open_session
 MARK = f"{PREFIX}load-"  # load's posts and files are removed by the same mark as those of drills
 READ_RATE_MAX = 10.0  # visitors per second without permission; more could overload a site
 STEPS_USUAL, HOLDS_USUAL = 10, 2  # numbers of short and long trials in a capacity search
-TRIAL_OVERHEAD_S = 18  # to start the generator, end the last visits and clean up
+TRIAL_OVERHEAD_S = 8  # to start the generator, end the last visits and clean up
 # Errors that prevent a load test or invalidate its result; each message says what to do.
 EXPECTED_ERRORS = (
     *TARGET_ERRORS,
@@ -369,7 +369,7 @@ def search_capacity(
 
 def estimate_search_s(trial_s: float, conditions: Sequence[str], kinds: int, hold_s: float = HOLD_S) -> float:
     """How long the searches take for so many kinds of traffic, with the waits after power cuts."""
-    settled_s = sum(outage.settled_s for condition in conditions if (outage := CONDITIONS[condition]))
+    settled_s = sum(outage.usual_s for condition in conditions if (outage := CONDITIONS[condition]))
     search_s = STEPS_USUAL * (trial_s + TRIAL_OVERHEAD_S) + HOLDS_USUAL * (hold_s + TRIAL_OVERHEAD_S)
     return settled_s + WARM_UP_S + TRIAL_OVERHEAD_S + (len(conditions) + kinds - 1) * search_s
 
@@ -394,7 +394,7 @@ def _search_all(
     try:
         for condition in conditions:
             if outage := CONDITIONS[condition]:
-                trials.say(f"{condition}: the first trial starts {outage.settled_s:g} s after the power cut")
+                trials.say(f"{condition}: the first trial starts about {outage.usual_s:g} s after the power cut")
             with nullcontext() if isinstance(session, SiteSession) else keep_condition(session, env, condition, seed):
                 for traffic in kinds[:1] if outage else kinds:
                     limit = _search(trials, condition, start, traffic)

@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -20,27 +20,40 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from load.capacity.result import DATA_NODE_DOWN, NO_FAULT, WORKER_DOWN
 from load.results.record import EventMark, describe_error
 from load.run import LoadNotStarted
-from provisioning.actions.site import SiteRunning, unready_replicas
+from provisioning.actions.addons import replace_pods
+from provisioning.actions.site import SiteRunning, site_pods, unready_replicas
+from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.session import Session
 
 HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 600, 2.0
 # Kubernetes marks the node NotReady after 50 s. It replaces the node's replica 300 s later (the default toleration of
-# node.kubernetes.io/unreachable), and that one needs a minute to start. Then two replicas share a machine, so the site
-# can serve less than before. The trials measure that capacity, not the failover.
+# UNREACHABLE), and that one needs a minute to start. Then two replicas share a machine, so the site can serve less than
+# before. The trials measure that capacity, not the failover.
+UNREACHABLE = "node.kubernetes.io/unreachable"
 SETTLED_S = 50 + 300 + 60
+REPLACED_USUAL_S = 60  # without the toleration
 
 
 @dataclass(frozen=True)
 class MachineOutage:
-    """Which machine is powered off, and how long the remaining ones need to settle."""
+    """Which machine is powered off, and how long the remaining ones need to settle.
+
+    With `replaces_replicas`, that time starts when the machine's replicas run on other workers.
+    """
 
     target: str
     settled_s: float = SETTLED_S
+    replaces_replicas: bool = False
+
+    @property
+    def usual_s(self) -> float:
+        """From the power cut to the first trial."""
+        return self.settled_s + REPLACED_USUAL_S * self.replaces_replicas
 
 
 CONDITIONS: Mapping[str, MachineOutage | None] = {
     NO_FAULT: None,
-    WORKER_DOWN: MachineOutage("worker with a replica that does not announce"),
+    WORKER_DOWN: MachineOutage("worker with a replica that does not announce", 10, replaces_replicas=True),
     DATA_NODE_DOWN: MachineOutage("data node", 20),
 }
 
@@ -74,6 +87,8 @@ def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) ->
         try:
             with raising_discarded_interrupts():
                 kind.inject(session, FaultTarget(machine))
+                if outage.replaces_replicas:
+                    _replace_replicas(session.cluster, machine.name)
             threading.Event().wait(outage.settled_s)
             yield
         finally:
@@ -84,6 +99,25 @@ def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) ->
                 replicas = SiteRunning(session.cluster, HEALTHY_TIMEOUT_S)
                 if replicas.pending():
                     replicas.apply()
+
+
+def _replace_replicas(cluster: Cluster, node: str) -> None:
+    """Delete the Pods of a lost worker as Kubernetes would after their toleration, and wait for their substitutes.
+
+    If the other workers cannot take them in SETTLED_S, the site is measured without them.
+    """
+
+    @raising_discarded_interrupts()
+    def are_replaced() -> bool:
+        taints = cluster.core.read_node(node, _request_timeout=REQUEST_TIMEOUT_S).spec.taints or ()
+        if not any(taint.key == UNREACHABLE and taint.effect == "NoSchedule" for taint in taints):
+            return False  # a new Pod could get the same node
+        lost = [pod for pod in site_pods(cluster) if pod.spec.node_name == node and not pod.metadata.deletion_timestamp]
+        replace_pods(cluster.core, lost)
+        return not lost and not unready_replicas(cluster)
+
+    with suppress(DeadlineExceeded):
+        poll("the replicas on other workers", are_replaced, timeout_s=SETTLED_S, interval_s=CHECK_INTERVAL_S)
 
 
 def _wait_until_healthy(target: TargetState) -> None:

@@ -606,7 +606,7 @@ def test_run_prints_its_report_as_json(session: Any, monkeypatch: pytest.MonkeyP
 def test_estimate_of_a_search_includes_the_time_between_trials_and_after_power_cuts():
     conditions = list(campaign.CONDITIONS)
     minutes = [round(campaign.estimate_search_s(5, chosen, 3) / 60) for chosen in (conditions[:1], conditions)]
-    assert minutes == [27, 51]
+    assert minutes == [20, 35]
 
 
 def test_results_have_no_login_or_query_value(session: Any, tmp_path: Path, monkeypatch: Any) -> None:

@@ -56,6 +56,21 @@ def test_no_power_is_cut_if_the_target_stays_unhealthy(target, monkeypatch):
     assert list_calls(target) == ["check_healthy"]
 
 
+def test_lost_replica_is_deleted_once_no_pod_can_get_its_node(target, monkeypatch):
+    lost, other = (mock.Mock(**{"spec.node_name": one.name}) for one in LAB.machines[:2])
+    lost.metadata.deletion_timestamp = other.metadata.deletion_timestamp = None
+    taints = [None, *[[mock.Mock(key=disruptions.UNREACHABLE, effect="NoSchedule")]] * 3]
+    core = target.cluster.core
+    core.read_node.side_effect = [mock.Mock(**{"spec.taints": one}) for one in taints]
+    core.delete_namespaced_pod.side_effect = lambda *_, **__: setattr(lost.metadata, "deletion_timestamp", "now")
+    monkeypatch.setattr(disruptions, "site_pods", lambda _: [lost, other])
+    monkeypatch.setattr(disruptions, "unready_replicas", mock.Mock(side_effect=[["2 of 3 replicas are Ready"], []]))
+    with disruptions.keep_outage(target, "lab", disruptions.MachineOutage("worker", 0, replaces_replicas=True), seed=0):
+        calls = [name for name, *_ in core.mock_calls]
+    assert calls == ["read_node", "read_node", "delete_namespaced_pod", "read_node", "read_node"]
+    assert core.delete_namespaced_pod.call_args.args[0] is lost.metadata.name
+
+
 def test_worker_gets_its_replica_back(target):
     target.pending.return_value = ["move Pod wordpress-1 off srvk8s-worker02, which has another one"]
     search(target)
