@@ -2,7 +2,6 @@
 
 import json
 import os
-import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -18,7 +17,7 @@ from cloudflare.types.zero_trust.tunnels.cloudflared.configuration_update_params
 
 from common.duration import parse_duration_s
 from common.poll import DeadlineExceeded, NotYet, poll
-from common.tls import share_between_threads
+from common.tls import create_tls_context, share_between_threads
 from environments.model import Environment
 from environments.secret import SecretMissing
 from provisioning.action import ActionFailed
@@ -174,7 +173,7 @@ class Account:
 
     @cached_property
     def _client(self) -> Cloudflare:
-        tls_context = share_between_threads(ssl.create_default_context(cafile=self.edge.ca))
+        tls_context = share_between_threads(create_tls_context(self.edge.ca))
         return Cloudflare(
             api_token=self.edge.api_token.reveal(),
             base_url=str(self.edge.api_url).rstrip("/") if self.edge.api_url else None,

@@ -23,8 +23,9 @@ LABEL = (
 
 
 def label_recording(page: str) -> str:
-    """The page of a certificate with LABEL at its top, and without the links to its other files."""
+    """The page of a certificate with LABEL at its top, without the links to its other files or a clone's path."""
     page = re.sub(r'<a href="(?!#)[^"]*">(.*?)</a>', r"\1", page).replace("<title>", "<title>Recording: ", 1)
+    page = re.sub(r"<code>\S*python -m haproof ", "<code>haproof ", page)
     return re.sub(r"<body>", lambda tag: tag[0] + LABEL, page, count=1)
 
 

@@ -36,7 +36,7 @@ def run(command: str, page: str) -> str:
             timeout=TIMEOUT_S,
             check=False,
         ).stdout
-    return shorten(output.replace(f"{folder}/", ""))
+    return shorten(output.replace(f"{folder}/", "").replace(str(ROOT), "…"))
 
 
 def shorten(output: str) -> str:
