@@ -19,7 +19,7 @@ class StoredResponse(requests.RequestException, FailureSeen):
 def refuse_stored(headers: Mapping[str, str]) -> None:
     """Raise StoredResponse for the headers of a response that WordPress has not made for this request."""
     if (label := read_cache_label(headers)) and label.is_stored:
-        raise StoredResponse(f"a cached page of the cache on {label.machine} instead of WordPress's response")
+        raise StoredResponse(f"a page from the cache on {label.machine} instead of WordPress's response")
 
 
 def connect_to_wordpress(environment: Environment, cache: Machine | None = None) -> WordPressClient:

@@ -183,7 +183,7 @@ class VisitorProbe(NetworkProbe):
             return ""
         label = read_cache_label(headers)
         if self.past_cache and label and label.is_stored:
-            return f"a cached page of the cache on {label.machine}"
+            return f"a page from the cache on {label.machine}"
         if self.only_stored and not (label and label.is_stored):
             return f"a response that no cache has stored ({label.result if label else 'it has no label'})"
         return f"{FROM_A_CDN} ({header})" if self.past_cache and (header := explain_stored(headers)) else ""

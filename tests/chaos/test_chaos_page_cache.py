@@ -90,7 +90,7 @@ def test_dead_wordpress_fails_its_probe_and_not_that_of_readers(site, monkeypatc
 
 def test_stored_page_fails_a_probe_of_wordpress(site):
     probe = create_page_probe(site.wrong)
-    assert [run_probe(probe, 0).error for _ in range(2)][-1] == "OSError: a cached page of the cache on cache01"
+    assert [run_probe(probe, 0).error for _ in range(2)][-1] == "OSError: a page from the cache on cache01"
 
 
 def test_readers_are_not_probed_where_nothing_is_stored(site, monkeypatch):
@@ -116,14 +116,14 @@ def test_site_is_not_healthy_while_only_stored_pages_are_served(site, monkeypatc
 def test_cache_that_answers_for_wordpress_is_named(site, monkeypatch):
     target = look_through(site.wrong, monkeypatch)
     assert target.readers() == {"inside": HEALTHY_STATE}
-    assert target.front_page() == "a cached page of the cache on cache01 instead of WordPress's response"
+    assert target.front_page() == "a page from the cache on cache01 instead of WordPress's response"
 
 
 def test_stored_page_does_not_make_the_public_host_healthy(monkeypatch):
     label = {"x-cache": ("stale",), "x-cache-name": ("cache01",)}
     get = Mock(return_value=PublicResponse(200, label, b"<html><body><p>Hello</p></body></html>"))
     monkeypatch.setattr(PublicHost, "get", get)
-    assert create_target(environment=CACHED).public_host().startswith("a cached page of the cache on cache01")
+    assert create_target(environment=CACHED).public_host().startswith("a page from the cache on cache01")
     assert "Cookie" in get.call_args.args[1]
 
 
