@@ -33,7 +33,7 @@ def create_pipeline(tmp_path):
         assert printed.returncode == 0, printed.stderr
         variables = {"HAPROOF_SOURCE": f"{ROOT}[lab]", "HAPROOF_STATE_KEY": "a long passphrase", "RUNS": "1"}
         own = {name: value for name, value in os.environ.items() if name.startswith(OF_COMPUTER)}
-        own["XDG_CACHE_HOME"] = str(Paths.default().cache.parent)
+        own |= {"XDG_CACHE_HOME": str(Paths.default().cache.parent), "HAPROOF_LAB_SHARE": "1"}
         return Pipeline(system, printed.stdout, tmp_path / "repository", tmp_path, variables, system_variables=own)
 
     yield create
