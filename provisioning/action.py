@@ -69,6 +69,12 @@ class Remark(str):
     __slots__ = ()
 
 
+class OnlyForUser(str):
+    """A plan line for something that only this user's state lacks: the target is as its file declares it."""
+
+    __slots__ = ()
+
+
 class NoConsent(Exception):
     """A step would interrupt the visitors of a live site, and the user has not agreed."""
 

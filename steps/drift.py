@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pytest_bdd import parsers, then
 
 from common.verdict import NotTested
-from provisioning.action import ActionFailed
+from provisioning.action import ActionFailed, OnlyForUser
 from provisioning.bringup import create_actions
 from provisioning.clients.proxmox import select_own_vms
 from provisioning.session import Session
@@ -57,7 +57,7 @@ def no_drift(part: str, target: Session) -> None:
     names = (*PARTS[part], *CACHE_PARTS.get(part, ()))  # only a target with a page cache has the second ones
     chosen = [action for action in create_actions(environment, target.state) if action.name in names]
     try:
-        changes = {action.name: action.pending() for action in chosen}
+        changes = {one.name: [line for line in one.pending() if not isinstance(line, OnlyForUser)] for one in chosen}
     except ActionFailed as error:
         raise NotTested(f"cannot plan a build: {error}") from error
     assert_no_failures(

@@ -11,7 +11,7 @@ import requests
 from common.page_cache import BYPASS_HEADERS
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import ActionFailed, Interruption, OnlyForUser
 from provisioning.clients.access import refuses_token
 from provisioning.clients.cloudflare import (
     ORIGIN_TIMEOUTS,
@@ -204,13 +204,10 @@ class AccessDeclared:
         token = account.service_token(self.token_name)
         stored_token = ServiceToken.load(self.state.service_token)
         lines = [f"identity provider {kind}" for kind in outdated]
-        if (
-            token is None
-            or stored_token is None
-            or stored_token.client_id != token.client_id
-            or not token.is_short_lived
-        ):
+        if token is None or not token.is_short_lived or (stored_token and stored_token.client_id != token.client_id):
             lines.append(f"service token {self.token_name}")
+        elif stored_token is None:
+            lines.append(OnlyForUser(f"service token {self.token_name}"))
         policies = account.policies()
         declared = [
             build_people_policy(self._environment),

@@ -51,7 +51,7 @@ from lab.edge.public import remove_connection_headers
 from lab.edge.store import Store
 from lab.edge.tunnel import PURPOSE_HEADER, Connection, NoConnector, Tunnels, request_headers
 from lab.mirror import versions
-from provisioning.action import Action, ActionFailed
+from provisioning.action import Action, ActionFailed, OnlyForUser
 from provisioning.clients.access import AccessLogin, InboxClient, outline_page
 from provisioning.clients.cloudflare import Account, IngressRule, Permission, Policy
 from provisioning.clients.public import PublicHost, PublicResponse
@@ -925,3 +925,9 @@ def test_public_forms_are_opened_and_closed_for_each_host(edge: LiveEdge, state:
         ],
         [],
     )
+
+
+def test_user_without_the_service_token_finds_no_drift(account, state):
+    converge(AccessDeclared(account, state))
+    state.service_token.unlink()
+    assert [type(line) for line in AccessDeclared(account, state).pending()] == [OnlyForUser]
