@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 
 from environments.roles import ROLES, Role
-from load.capacity.demand import Demand, fit_demand
+from load.capacity.demand import Demand, find_saturating_trial, fit_demand
 from load.capacity.result import LOST_ROLES, CapacityResult, CapacitySearch
 from load.capacity.search import MARGIN
 from load.results.machine_load import describe_bottleneck
@@ -151,10 +151,10 @@ def _answer_cause(result: CapacityResult, healthy: CapacitySearch, demand: Deman
         change = "Use more --workers." if healthy.undelivered_rate else "load.rate_max ends the search."
         return Answer(CAUSE, "Unknown: the search has not reached the site's limit.", change=change)
     capacity = healthy.capacity
-    details = (
-        f"At {capacity.lowest_failing_rate:.1f} a second, {capacity.limit}.",
-        f"At that rate, {describe_bottleneck(healthy.machines)}.",
-    )
+    use_at_miss = f"At that rate, {describe_bottleneck(healthy.machines)}."
+    if (trial := find_saturating_trial(healthy)) and trial.rate > capacity.lowest_failing_rate:
+        use_at_miss = f"At {trial.rate:.1f} a second, {describe_bottleneck(trial.machines)}."
+    details = (f"At {capacity.lowest_failing_rate:.1f} a second, {capacity.limit}.", use_at_miss)
     if demand is None:
         return Answer(CAUSE, "Unknown: no CPU use was measured at a rate that was held.", details)
     first = demand.roles[0]

@@ -17,6 +17,9 @@ from load.capacity.search import Phase
 from load.results.machine_load import SATURATED, MachineLoad
 
 BUSY = 0.7  # CPU use at the capacity, from which on waiting for a processor explains it
+# A machine that is saturated at up to this many times the rate that was held is the limit, too. With few cores, the
+# wait for them misses the objective well before they are full. Another limit would keep the work from reaching them.
+NEAR_FACTOR = 1.5
 SPREAD_MIN = 1.5  # highest rate by lowest, for trials to show the use without visitors
 ACTIVE_SHARE = 0.25  # of the work of a role's busiest machine; one with less is a spare
 
@@ -144,7 +147,7 @@ def fit_demand(search: CapacitySearch) -> Demand | None:
         demand = MachineDemand(load.machine, load.cores, idle, (load.cpu - idle) / held.rate)
         by_role.setdefault(load.role, []).append(demand)
     busiest = held.machines[0]
-    is_saturated = any(one.machine == busiest.machine and one.cpu >= SATURATED for one in search.machines)
+    is_saturated = _is_saturated(busiest.machine, search.machines) or find_saturating_trial(search) is not None
     has_limit = search.whole and search.capacity.first_miss is not None
     roles = tuple(RoleDemand(role, tuple(machines), search.replicas) for role, machines in by_role.items())
     return Demand(
@@ -153,6 +156,19 @@ def fit_demand(search: CapacitySearch) -> Demand | None:
         has_limit and (busiest.cpu >= BUSY or is_saturated),
         None not in idle_uses,
     )
+
+
+def find_saturating_trial(search: CapacitySearch) -> TrialRecord | None:
+    """The lowest miss near the capacity that saturated the machine which was the busiest at the capacity."""
+    if not (held := search.held) or not held.machines:
+        return None
+    near = (one for one in search.trials if one.misses and held.rate < one.rate <= NEAR_FACTOR * held.rate)
+    saturating = (one for one in near if _is_saturated(held.machines[0].machine, one.machines))
+    return min(saturating, key=lambda one: one.rate, default=None)
+
+
+def _is_saturated(machine: str, loads: Sequence[MachineLoad]) -> bool:
+    return any(one.machine == machine and one.cpu >= SATURATED for one in loads)
 
 
 def _fit_idle_use(machine: MachineLoad, trials: Sequence[TrialRecord]) -> float | None:

@@ -56,6 +56,8 @@ def describe_bottleneck(loads: Sequence[MachineLoad]) -> str:
     else:
         # In the lab, all machines share the processors of one computer, and can saturate them together.
         shared = f"; all machines together use {total:.0%} of one machine's processors" if total >= SATURATED else ""
+        if shared and all(load.cores for load in loads):
+            shared = f"; all machines together use {sum(load.cpu * load.cores for load in loads):.1f} cores"
         first = max(loads, key=lambda load: load.cpu)
         summary = f"no machine was saturated: the busiest is {first.machine} with {first.cpu:.0%}{shared}"
     serving: dict[str, float] = {}

@@ -13,11 +13,12 @@ from environments.model import Objective
 from environments.roles import Role
 from load import campaign
 from load.capacity import report as capacity_report
-from load.capacity.demand import MachineDemand, RoleDemand
-from load.capacity.result import NO_FAULT, WORKER_DOWN
+from load.capacity.demand import MachineDemand, RoleDemand, fit_demand
+from load.capacity.result import NO_FAULT, WORKER_DOWN, CapacitySearch, TrialRecord
 from load.capacity.search import MARGIN, Phase, RateNotSent, RateSearch, Schedule, Trial
 from load.capacity.steadiness import Third, explain_unsteady
 from load.results import record, report
+from load.results.machine_load import MachineLoad
 from load.results.objective import summarize_record
 from load.results.samples import Sampler
 from load.workers.arrivals import compute_arrivals
@@ -208,6 +209,19 @@ def test_limit_that_is_not_cpu_gets_no_advice_and_no_prediction(search):
     assert result.texts[0] == "With all machines, yes. It is unknown without one worker."
     assert result.texts[2].startswith("Not the CPU")
     assert result.texts[3].startswith("Unknown")
+
+
+@pytest.mark.parametrize(("rate", "cpu", "is_cpu_bound"), [(16, 0.93, True), (16, 0.79, False), (27, 0.93, False)])
+def test_machine_that_is_saturated_just_above_the_first_miss_is_the_limit(rate, cpu, is_cpu_bound):
+    """With less than a core, a worker misses the objective when it is 78 % busy."""
+    rows = [(4, 0.27, Phase.CLIMB, ""), (rate, cpu, Phase.HOLD, "slow"), (14.7, 0.78, Phase.HOLD, "slow")]
+    figures = {"requests_rate": 1, "mean_ms": 1, "p95_ms": 1, "folder": ""}
+    trials = [
+        TrialRecord(rate=at, phase=phase, misses=misses, machines=[MachineLoad("worker", Role.WORKER, use)], **figures)
+        for at, use, phase, misses in [*rows, (13.5, 0.69, Phase.HOLD, "")]
+    ]
+    search = CapacitySearch(condition=NO_FAULT, trials=trials, machines=trials[2].machines)
+    assert fit_demand(search).is_cpu_bound is is_cpu_bound
 
 
 def test_no_trial_exceeds_the_ceiling(search):
