@@ -1,4 +1,4 @@
-"""When a run stops by itself: the site asks it to slow down, or stays down."""
+"""When a run stops by itself: the site asks it to slow down, stays down, or can no longer meet its objective."""
 
 import re
 from collections.abc import Iterable
@@ -13,6 +13,10 @@ CHALLENGE_TITLE = re.compile(
 # How long a site may be down: under a light load, under one that may be the reason, and during haproof's own fault.
 PATIENCE_S, OVERLOAD_PATIENCE_S, FAULT_PATIENCE_S = 10.0, 60.0, 600.0
 DOWN_SHARE = 0.9  # of the requests fail; a cache may serve the others
+# A run is hopeless when this share of all its requests of one kind are too slow: the 5 % that a p95 allows, and a
+# margin because their number is estimated. It must have run long enough for samples of the CPU, and have more than a
+# few slow requests.
+HOPELESS_SHARE, HOPELESS_AFTER_S, HOPELESS_REQUESTS = 0.06, 10.0, 5
 
 
 def name_refusal(error: str, body: bytes, *, has_challenge_header: bool) -> str:
@@ -27,6 +31,14 @@ def explain_throttling(errors: Iterable[str]) -> str:
         return ""
     what = BOT_CHECK if BOT_CHECK in seen else f"a rate limit ({RATE_LIMIT})"
     return f"{what} has refused requests, which says nothing about the site's capacity; let this computer pass"
+
+
+def compute_hopeless_percentile(requests: int, elapsed_s: float, duration_s: float) -> float | None:
+    """The percentile of the `requests` so far at which a latency above the limit decides the run; None if none does."""
+    if not requests or not HOPELESS_AFTER_S <= elapsed_s < duration_s:
+        return None
+    share = max(HOPELESS_SHARE * duration_s / elapsed_s, HOPELESS_REQUESTS / requests)
+    return 100 * (1 - share) if share < 1 else None
 
 
 @dataclass

@@ -29,7 +29,7 @@ from existing.cluster.session import AnySession, SiteSession, open_site
 from load.access_log import AccessLog, read_access_log
 from load.brake import FAULT_PATIENCE_S, OVERLOAD_PATIENCE_S
 from load.capacity.result import NO_FAULT, CapacityResult
-from load.capacity.search import HOLD_S, RATE_MAX, RATE_MIN, WARM_UP_S, Schedule
+from load.capacity.search import DECISIVE, HOLD_S, RATE_MAX, RATE_MIN, WARM_UP_S, Schedule
 from load.capacity.traffic import Traffic
 from load.capacity.trials import GeneratorLimit, InvalidTrial, Trials
 from load.disruptions import CONDITIONS, HEALTHY_TIMEOUT_S, RollingUpdate, keep_condition
@@ -341,7 +341,8 @@ def search_capacity(
     def run_trial(condition: str, rate: float, number: int, trial_folder: Path) -> LoadSummary:
         marks = () if condition == NO_FAULT else (EventMark(what=condition, began_s=0, ended_s=trials.duration_s),)
         learned = {"pages": plan.pages, "front_pages": plan.front_pages}
-        trial_plan = create_trial_plan(rate, number, trials.duration_s).model_copy(update=learned)
+        stop = {"stop_p95_ms": objective.p95_ms} if trials.phase in DECISIVE else {}
+        trial_plan = create_trial_plan(rate, number, trials.duration_s).model_copy(update={**learned, **stop})
         trial_plan = trials.traffic.adapt(trial_plan) if trials.traffic else trial_plan
         if number > 1:
             _wait_for_site(session, trial_plan)

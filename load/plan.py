@@ -45,7 +45,8 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
 
     `front_pages` are copies of the page at `url` from before the run, as Latin-1: responses must have their content.
     Without `checks_pages`, the site is another application than WordPress, and any status 200 is a response.
-    Visitors load at most `assets_max` assets of a page. The run stops when the site has been down for `patience_s`.
+    Visitors load at most `assets_max` assets of a page. The run stops when the site has been down for `patience_s`,
+    or when the p95 of a kind of request can no longer be at most `stop_p95_ms`.
     """
 
     url: Url
@@ -73,6 +74,7 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
     replay: Replay | None = None
     assets_max: int | None = None
     patience_s: float = PATIENCE_S
+    stop_p95_ms: float | None = None
 
     @model_validator(mode="after")
     def _check_visits(self) -> "Plan":

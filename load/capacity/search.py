@@ -12,13 +12,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-NARROW = 1.12  # the climb ends when the lowest failing rate is at most this many times the highest passing one
+NARROW = 1.2  # the climb ends when the lowest failing rate is at most this many times the highest passing one
 # The rate is divided by these after long trials that missed, and then by the last again and again.
 STEPS_DOWN = (1.09, 1.09, 1.09, 1.09, 1.19, 1.19, 1.41, 2.0)
 # Minutes do not show the worst of an hour. A rate whose p95 is above this share of the limit gets this margin.
 CLOSE_SHARE, MARGIN = 0.5, 0.06
 LONGER_FACTOR = 1.5  # for long trials after one has missed: this site takes time to fail
-RECOVERY_TRIALS_MAX = 4
+RECOVERY_TRIALS_MAX = 6
 RECOVERED_FACTOR, RECOVERED_MS = 1.2, 5.0  # how much slower than before a site may be when it has recovered
 AGREE = 2  # trials with the same result, by which earlier versions judged a rate
 RATE_MIN, RATE_MAX = 0.5, 10_000.0  # arrivals per second
@@ -38,6 +38,7 @@ class Phase(StrEnum):
 
 
 HOLDS = (Phase.HOLD, Phase.LONGER_HOLD)
+DECISIVE = (Phase.CLIMB, *HOLDS)  # these end as soon as they cannot meet the objective; the others give the site time
 
 
 class RateNotSent(Exception):
@@ -63,6 +64,8 @@ class Schedule:
         """Of a trial in this phase."""
         if phase in HOLDS:
             return self.hold_s if phase is Phase.HOLD else LONGER_FACTOR * self.hold_s
+        if phase is Phase.RECOVERY:
+            return max(STEP_MIN_S, self.step_s / 2)
         return max(WARM_UP_S, self.step_s) if phase is Phase.WARM_UP else self.step_s
 
 
@@ -109,7 +112,7 @@ class Capacity:
     def first_miss(self) -> Trial | None:
         """The trial with the lowest rate above the capacity that missed the objective."""
         if self.has_phases:
-            last = {one.rate: one for one in self.trials if one.phase in (Phase.CLIMB, *HOLDS)}
+            last = {one.rate: one for one in self.trials if one.phase in DECISIVE}
             above = [one for one in last.values() if one.rate > (self.held.rate if self.held else 0)]
         else:
             above = [one for one in self.trials if self._agree(one.rate, missed=True)]

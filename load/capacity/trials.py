@@ -20,9 +20,9 @@ from load.results.record import read
 # One invalid trial may be bad luck; this many in a row are not.
 INVALID_TRIALS_MAX = 3
 UNFINISHED_SHARE_MAX = 0.1  # of the visits of a long trial; with more, it was not ten times as long as they are
-# A search under another condition starts at this share of the first result, and climbs by this factor. It recovers
+# A search under another condition starts at this share of the first result, and then tries all of that. It recovers
 # at its first rate, which must be well below the half that a lost machine often leaves.
-NEAR_SHARE, NEAR_GROWTH = 0.35, 1.42
+NEAR_SHARE, NEAR_GROWTH = 0.35, 3.0
 
 
 class InvalidTrial(Exception):
@@ -42,8 +42,8 @@ class Trials:
     """Runs capacity searches on one target. `run_trial` runs a trial; it gets condition, rate, number and folder.
 
     A condition is a key of `load.disruptions.CONDITIONS`, such as “a worker is down”. `searched` has every search with
-    at least one trial, also one that stopped early. `duration_s` is that of the current trial. With a page cache,
-    `traffic` is what the current search sends.
+    at least one trial, also one that stopped early. `duration_s` and `phase` are those of the current trial. With a
+    page cache, `traffic` is what the current search sends.
     """
 
     environment: Target
@@ -57,6 +57,7 @@ class Trials:
     rate_max: float = RATE_MAX
     traffic: Traffic | None = field(default=None, init=False)
     duration_s: float = field(default=0.0, init=False)
+    phase: Phase | None = field(default=None, init=False)
 
     def search(self, condition: str, start: float, traffic: Traffic | None = None) -> None:
         """Search under one condition; raises InvalidTrial, and the errors of `run_trial`.
@@ -107,7 +108,7 @@ class Trials:
         return f"{self.traffic}, {condition}" if self.traffic else condition
 
     def _measure(self, condition: str, rate: float, phase: Phase, *, retry_generator: bool) -> TrialRecord:
-        self.duration_s = self.schedule.get_duration_s(phase)
+        self.duration_s, self.phase = self.schedule.get_duration_s(phase), phase
         name, summary = self._run_valid_trial(condition, rate, retry_generator=retry_generator)
         lines = read(self.folder / name)
         misses = summary.misses(self.objective) or explain_unsteady(

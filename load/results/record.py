@@ -246,6 +246,11 @@ class LoadCounters:
         self.failure = self.failure or counters["failure"]
 
     @property
+    def latencies(self) -> Mapping[str, HdrHistogram]:
+        """By the name of the request."""
+        return {name: latencies for name, latencies in self._requests.items() if name != VISIT}
+
+    @property
     def overall(self) -> HdrHistogram:
         """The latencies of all requests."""
         merged = histogram()

@@ -39,7 +39,7 @@ from locust.runners import MasterRunner, WorkerRunner
 from common.cpu_priority import prioritize_thread
 from common.tls import create_tls_context
 from common.version import read_release
-from load.brake import Brake, explain_throttling
+from load.brake import Brake, compute_hopeless_percentile, explain_throttling
 from load.plan import Plan
 from load.results.record import (
     CUT_OFF,
@@ -508,6 +508,20 @@ class Coordinator:
                     sys.stderr.flush()
                 else:
                     self._print_progress(elapsed_s, load_s)
+                    if hopeless := self._explain_hopeless(elapsed_s, load_s):
+                        self._counters.failure = hopeless
+                        return
+
+    def _explain_hopeless(self, elapsed_s: float, load_s: float) -> str:
+        """Which kind of request can no longer meet `Plan.stop_p95_ms`; empty if all can."""
+        if (limit_ms := self._plan.stop_p95_ms) is None:
+            return ""
+        for name, latencies in self._counters.latencies.items():
+            percentile = compute_hopeless_percentile(latencies.get_total_count(), elapsed_s, load_s)
+            if percentile and latencies.get_value_at_percentile(percentile) > 1000 * limit_ms:
+                p95_ms = latencies.get_value_at_percentile(95) / 1000
+                return f"{name}: p95 is {p95_ms:.0f} ms after {elapsed_s:.0f} s, limit {limit_ms:g} ms"
+        return ""
 
     def _print_progress(self, elapsed_s: float, load_s: float) -> None:
         overall = self._counters.overall

@@ -191,7 +191,7 @@ def test_loss_that_costs_nothing_ends_its_search_at_the_healthy_result(search):
     result = search(TwoTiers(), "--degraded")
     data_node_down = result.data["conditions"][2]
     assert (data_node_down["holds"] <= result.holds[0], data_node_down["at_least"]) == (True, True)
-    assert [trial["phase"] for trial in data_node_down["trials"]] == ["climb"] * 4 + ["hold"]
+    assert [trial["phase"] for trial in data_node_down["trials"]] == ["climb"] * 2 + ["hold"]
 
 
 def test_degraded_search_starts_near_the_healthy_result_and_tests_the_prediction(search, monkeypatch):

@@ -9,7 +9,7 @@ import pytest
 
 from environments.model import Objective, Visit
 from load import campaign
-from load.brake import Brake
+from load.brake import Brake, compute_hopeless_percentile
 from load.results import report
 from load.results.objective import summarize_record
 from load.results.record import VISIT, End, LoadCounters, read
@@ -171,6 +171,23 @@ def test_run_stops_and_fails_when_the_site_stays_down(tmp_path):
     lines = write_record(tmp_path, count_one_failure(), end=End(failure=summary.failure))
     without_objective = HEADER.model_copy(update={"objective": {}})
     assert report.describe_result(without_objective, summarize_record(lines)).startswith(report.MISSED)
+
+
+def test_run_stops_when_it_can_no_longer_meet_its_objective(tmp_path):
+    with serve(lambda *_: (200, create_page(), {})) as site:
+        plan = create_plan(site.url, segments=build_segments(Shape.CONSTANT, 5, 60), stop_p95_ms=0.001)
+        run(plan, HEADER, tmp_path / "run", lambda _: None)
+    summary = summarize_record(read(tmp_path / "run"))
+    assert (summary.visitors < 200, summary.invalid_reason) == (True, "")
+    assert summary.failure.endswith(" s, limit 0.001 ms")
+
+
+@pytest.mark.parametrize(
+    ("requests", "elapsed_s", "percentile"),
+    [(1000, 60, 88), (1000, 12, 40), (10, 60, 50), (5, 60, None), (1000, 9, None), (0, 60, None), (1000, 120, None)],
+)
+def test_run_is_hopeless_only_if_no_later_request_could_save_it(requests, elapsed_s, percentile):
+    assert compute_hopeless_percentile(requests, elapsed_s, 120) == pytest.approx(percentile)
 
 
 def count_one_failure():

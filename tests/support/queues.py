@@ -14,7 +14,8 @@ from dataclasses import dataclass
 import numpy as np
 
 from environments.model import Objective
-from load.capacity.search import Phase, RateSearch, Schedule, Trial
+from load.brake import compute_hopeless_percentile
+from load.capacity.search import DECISIVE, Phase, RateSearch, Schedule, Trial
 from load.capacity.steadiness import Third, explain_unsteady
 from load.results.objective import explain_miss
 from load.workers.arrivals import Shape, build_segments, compute_arrivals
@@ -22,6 +23,18 @@ from load.workers.arrivals import Shape, build_segments, compute_arrivals
 OBJECTIVE = Objective(p95_ms=1000)
 WORKERS, PAGE_S, TIMEOUT_S, BETWEEN_TRIALS_S, TRUTH_S = 4, 0.1, 10.0, 5.0, 1200
 TOO_HIGH, TOO_HIGH_SHARE_MAX, MEAN_BIAS_MIN = 0.05, 0.1, -0.15
+
+
+def is_hopeless(requests: list, now_s: float, duration_s: float) -> bool:
+    if not any(1000 * latency_s > OBJECTIVE.p95_ms for *_, latency_s in requests[-200:]):
+        return False
+    ended = np.array(requests)
+    ended = ended[ended[:, 1] + ended[:, 2] <= now_s]
+    for page in (ended[ended[:, 0] == number, 2] for number in (0, 1)):
+        percentile = compute_hopeless_percentile(len(page), now_s, duration_s)
+        if percentile and 1000 * np.percentile(page, percentile) > OBJECTIVE.p95_ms:
+            return True
+    return False
 
 
 class Steady:
@@ -34,12 +47,19 @@ class Steady:
         """Seconds of work for a request that has waited so long."""
         return PAGE_S
 
-    def load(self, rate: float, duration_s: float, think_s: float | None = None) -> list[tuple[int, float, float]]:
-        """Each request's page, start and latency. With `think_s`, visitors open a second page after a pause."""
+    def load(self, rate: float, duration_s: float, think_s: float | None = None, *, may_stop: bool = False) -> list:
+        """Each request's page, start and latency. With `think_s`, visitors open a second page after a pause.
+
+        With `may_stop`, the load ends when it is hopeless, and sets `has_stopped`.
+        """
         arrivals = compute_arrivals(build_segments(Shape.CONSTANT, rate, duration_s), self.rng.getrandbits(32))
         due, free, requests = [(at_s, 0) for at_s in arrivals], [0.0] * WORKERS, []
+        self.has_stopped, checked_s = False, 0
         while due:
             at_s, page = heapq.heappop(due)
+            if may_stop and at_s >= checked_s + 2 and is_hopeless(requests, checked_s := at_s, duration_s):
+                self.has_stopped, duration_s = True, at_s
+                break
             began_s = max(at_s, free[0])
             heapq.heapreplace(free, ended_s := began_s + self.serve(self.now_s + at_s, began_s - at_s))
             requests.append((page, at_s, ended_s - at_s))
@@ -142,7 +162,9 @@ def search(kind: Kind, seed: int) -> tuple[float, float]:
 
     def measure(rate: float, phase: Phase) -> Trial:
         duration_s = schedule.get_duration_s(phase)
-        requests = np.array(site.load(rate, duration_s, kind.think_s))
+        requests = np.array(site.load(rate, duration_s, kind.think_s, may_stop=phase in DECISIVE))
+        if site.has_stopped:
+            return Trial(rate, "hopeless", phase)
         parts = [1000 * requests[requests[:, 1] * 3 // duration_s == third, 2] for third in range(3)]
         thirds = [Third(len(part), *np.percentile(part if len(part) else [0], (50, 95))) for part in parts]
         misses, p95_ms = (
