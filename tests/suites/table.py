@@ -144,7 +144,7 @@ _PARTS = (
     ),
     Part(
         "capacity",
-        80,
+        60,
         "find the capacity of cached.toml, also degraded",
         (Step(f"python -m haproof load capacity --degraded {ON_CACHED}"), DELETE),
         before=(BUILD_CACHED,),
