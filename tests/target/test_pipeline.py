@@ -25,7 +25,7 @@ TIMER = "node-monitor-grace-period"
 def run(*words, **variables):
     command = [sys.executable, "-m", "haproof", *map(str, words)]
     done = subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, text=True, check=False)
-    return done.returncode, done.stdout + done.stderr
+    return done.returncode, done.stdout + ("" if "--json" in words else done.stderr)
 
 
 def test_another_computer_heals_a_killed_drill_and_leaves_a_machine_that_a_person_has_stopped(lab_target, tmp_path):
@@ -59,7 +59,7 @@ def test_another_computer_uncordons_only_the_node_of_a_killed_drain(lab_target, 
     variables = os.environ | {"XDG_STATE_HOME": str(tmp_path / "lost")}
     with subprocess.Popen([sys.executable, "-m", "haproof", *words], cwd=ROOT, env=variables) as drill:
         try:
-            poll("the cordon", lambda: drill.poll() is not None or list_cordoned(), timeout_s=180, interval_s=0.2)
+            poll("the cordon", lambda: drill.poll() is not None or bool(list_cordoned()), timeout_s=180, interval_s=0.2)
             (healer,) = list_healers(drill.pid)
             os.kill(healer, signal.SIGKILL)
         finally:
