@@ -17,6 +17,7 @@ from chaos.faults.selection import select_machines
 from chaos.state import TargetState
 from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
+from existing.cluster.timing import UNREACHABLE
 from load.capacity.result import DATA_NODE_DOWN, NO_FAULT, WORKER_DOWN
 from load.results.record import EventMark, describe_error
 from load.run import LoadNotStarted
@@ -29,7 +30,6 @@ HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 600, 2.0
 # Kubernetes marks the node NotReady after 50 s. It replaces the node's replica 300 s later (the default toleration of
 # UNREACHABLE), and that one needs a minute to start. Then two replicas share a machine, so the site can serve less than
 # before. The trials measure that capacity, not the failover.
-UNREACHABLE = "node.kubernetes.io/unreachable"
 SETTLED_S = 50 + 300 + 60
 REPLACED_USUAL_S = 60  # without the toleration
 

@@ -87,7 +87,7 @@ def find_forgiven(outages: Sequence[Outage], faults: Sequence[InjectedFault], un
 
     failures = [outage for outage in outages if outage.failed]
     match [outage for outage in failures if not began_during_fault(outage)] or failures:
-        case [only] if only.length_s(until_s) <= (2 * only.error_s if only.failed == 1 else ADDRESS_CLAIM_MAX_S):
+        case [only] if _is_too_short_to_measure(only, until_s):
             return only
     return None
 
@@ -95,11 +95,15 @@ def find_forgiven(outages: Sequence[Outage], faults: Sequence[InjectedFault], un
 def find_stray_request(outages: Sequence[Outage], probes: Sequence[ProbeResult], until_s: float) -> Outage | None:
     """The last failure of a service, if it is one request and the service was back: it does not prolong the outage."""
     last = max((outage for outage in outages if outage.failed), key=lambda outage: outage.began_s, default=None)
-    if last is None or last.failed != 1 or last.length_s(until_s) > 2 * last.error_s:
+    if last is None or last.failed != 1 or not _is_too_short_to_measure(last, until_s):
         return None
     since_s = max((outage.end_s(until_s) for outage in outages if outage.began_s < last.began_s), default=math.inf)
     served = sum(probe.ok and since_s <= probe.intended_s and probe.ended_s <= last.began_s for probe in probes)
     return last if served >= SERVED_IN_A_ROW else None
+
+
+def _is_too_short_to_measure(outage: Outage, until_s: float) -> bool:
+    return outage.length_s(until_s) <= (2 * outage.error_s if outage.failed == 1 else ADDRESS_CLAIM_MAX_S)
 
 
 def get_heal_s(faults: Sequence[InjectedFault]) -> float:

@@ -42,8 +42,8 @@ class Trials:
     """Runs capacity searches on one target. `run_trial` runs a trial; it gets condition, rate, number and folder.
 
     A condition is a key of `load.disruptions.CONDITIONS`, such as “a worker is down”. `searched` has every search with
-    at least one trial, also one that stopped early. `duration_s` and `phase` are those of the current trial. With a
-    page cache, `traffic` is what the current search sends.
+    at least one trial, also one that stopped early. `phase` is that of the current trial. With a page cache,
+    `traffic` is what the current search sends.
     """
 
     environment: Target
@@ -56,8 +56,12 @@ class Trials:
     schedule: Schedule = field(default_factory=Schedule)
     rate_max: float = RATE_MAX
     traffic: Traffic | None = field(default=None, init=False)
-    duration_s: float = field(default=0.0, init=False)
     phase: Phase | None = field(default=None, init=False)
+
+    @property
+    def duration_s(self) -> float:
+        """The duration of the current trial; 0 before the first."""
+        return self.schedule.get_duration_s(self.phase) if self.phase else 0.0
 
     def search(self, condition: str, start: float, traffic: Traffic | None = None) -> None:
         """Search under one condition; raises InvalidTrial, and the errors of `run_trial`.
@@ -108,7 +112,7 @@ class Trials:
         return f"{self.traffic}, {condition}" if self.traffic else condition
 
     def _measure(self, condition: str, rate: float, phase: Phase, *, retry_generator: bool) -> TrialRecord:
-        self.duration_s, self.phase = self.schedule.get_duration_s(phase), phase
+        self.phase = phase
         name, summary = self._run_valid_trial(condition, rate, retry_generator=retry_generator)
         lines = read(self.folder / name)
         misses = summary.misses(self.objective) or explain_unsteady(

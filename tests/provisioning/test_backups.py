@@ -183,9 +183,9 @@ def fail_with(error, item="/srv/gone.tmp"):
 @pytest.mark.parametrize(
     ("restic_result", "script_result"),
     [
-        pytest.param(fail_with('{"Op":"lstat","Path":"/etc","Err":2}', "/etc"), 0, id="file deleted and made again"),
+        pytest.param(fail_with('{"Op":"lstat","Path":"/etc","Err":2}', "/etc"), 0, id="site recreates a file"),
         pytest.param(fail_with('{"message":"open /etc: no such file or directory"}', "/etc"), 0, id="in restic 0.17"),
-        pytest.param(fail_with("{}"), 0, id="folder deleted meanwhile"),
+        pytest.param(fail_with("{}"), 0, id="site deletes a folder during the backup"),
         pytest.param("exit 3", 1, id="no file named"),
         pytest.param("exit 1", 1, id="failed"),
     ],
