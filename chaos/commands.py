@@ -410,7 +410,7 @@ def _heal_target(env: str) -> None:
             with suppress(OSError) if marks or said else nullcontext():  # the API of Kubernetes may still be starting
                 marks += read_drains(session)
         except (ActionFailed, OSError) as error:
-            raise HealFailed(f"unknown whether a run on another computer has left a fault: {error}") from error
+            raise HealFailed(f"unknown whether a run on another computer has left a fault:\n  {error}") from error
     for line in heal_marked(session, marks):
         say_once(line)
     require_ended(marks)
