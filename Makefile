@@ -6,7 +6,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not home and not emulation and not plugins and not shop and not incidents and not hosts and not upgrades and not waits and not capacity
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not home and not emulation and not plugins and not shop and not incidents and not hosts and not upgrades and not waits and not capacity and not nas
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -17,8 +17,8 @@ export PATH := $(PATH):/usr/sbin:/sbin:$(CURDIR)/$(VENV)/bin
 ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 LAB_PACKAGES := $(shell cat lab/packages.txt) python3-venv
-# What only tests need: a browser, virtual machines, PHP with a database, promtool and varnishtest.
-TEST_PACKAGES := chromium genisoimage qemu-system-x86 mariadb-server php-cli php-mbstring php-mysql php-xml prometheus varnish
+# What only tests need: a browser, virtual machines, PHP with a database, promtool, varnishtest and rsync.
+TEST_PACKAGES := rsync chromium genisoimage qemu-system-x86 mariadb-server php-cli php-mbstring php-mysql php-xml prometheus varnish
 # Debian starts mail, database, metrics and cache servers with their packages; only the lab and the tests need them, and start their own.
 define install_missing
 @missing=$$(for p in $(1); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \

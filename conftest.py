@@ -32,6 +32,7 @@ pytest_plugins = [
     "steps.cluster.services",
     "steps.site.database",
     "steps.site.storage",
+    "steps.site.nas",
     "steps.site.wordpress",
     "steps.site.scripts",
     "steps.site.hosting",

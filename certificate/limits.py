@@ -5,10 +5,12 @@ from dataclasses import dataclass
 
 from certificate.promises import Promise
 from environments.model import Environment
-from environments.placement import ONE_IS_NEEDED, explain_weak_design, select_managed
+from environments.placement import explain_weak_design, list_needed_roles, select_managed
 from environments.roles import Role
 
 AVAILABILITY = "P3"  # the promise that a machine without a substitute breaks
+OF_NAS = "M5"  # the promise that only a design with a NAS makes
+THE_NAS = "the NAS"
 
 
 @dataclass(frozen=True)
@@ -23,7 +25,7 @@ def mark_unbuilt(promises: Iterable[Promise], environment: Environment) -> tuple
     """The promises as they apply to an environment: those that need a part which it does not declare are not built."""
     hypervisor = environment.hypervisor
     lacking = {
-        "M1": "" if hypervisor.hosts else "the target has one host (hypervisor.hosts)",
+        **dict.fromkeys(("M1", OF_NAS), "" if hypervisor.hosts else "the target has one host (hypervisor.hosts)"),
         "M2": "" if hypervisor.shared_storage else "the target has no shared storage (hypervisor.shared_storage)",
     }
     return tuple(
@@ -31,6 +33,7 @@ def mark_unbuilt(promises: Iterable[Promise], environment: Environment) -> tuple
         if (reason := lacking.get(promise.id))
         else promise
         for promise in promises
+        if promise.id != OF_NAS or environment.nfs.server
     )
 
 
@@ -39,8 +42,14 @@ def list_shared_parts(environment: Environment) -> tuple[str, ...]:
     if not environment.hypervisor.hosts:
         return ()
     names = " and ".join(machine.name for machine in select_managed(environment))
-    storage = f"The shared storage “{environment.hypervisor.shared_storage}”: without it, {names} and the site stop."
-    return (*([storage] if names else []), "The switch and the router between the hosts, unless they are redundant.")
+    stops = f"{names} and the backups" if environment.nfs.server else f"{names} and the site"
+    storage = f"The shared storage “{environment.hypervisor.shared_storage}”: without it, {stops} stop."
+    nas = [f"The NAS at {server}, which has the site's files."] if (server := environment.nfs.server) else []
+    return (
+        *nas,
+        *([storage] if names else []),
+        "The switch and the router between the hosts, unless they are redundant.",
+    )
 
 
 def describe_page_cache(environment: Environment) -> str:
@@ -52,6 +61,22 @@ def describe_page_cache(environment: Environment) -> str:
         f"Visitors reach the replicas through a page cache on {names}, not through MetalLB. P4 is tested at MetalLB's "
         f"own address, {environment.service_address}. No cached page counts as a response of WordPress."
     )
+
+
+def describe_nas(environment: Environment) -> str:
+    """What no test shows about a NAS and about M5; empty without one."""
+    nfs = environment.nfs
+    if not nfs.server:
+        return ""
+    sentences = [
+        f"The site's files are on {nfs.server}:{nfs.path}. No test shows whether it confirms writes before they are on "
+        "its disks (async), or how long a failover of its own takes."
+    ]
+    if not environment.wordpress.test_shop:
+        sentences.append("No order was placed: editors stand in for shoppers (wordpress.test_shop).")
+    if environment.page_cache:
+        sentences.append("A firewall between a LAN visitor and a lost cache may drop the reset of an open request.")
+    return " ".join(sentences)
 
 
 def find_design_limits(environment: Environment) -> Mapping[str, Limit]:
@@ -68,13 +93,13 @@ def find_design_limits(environment: Environment) -> Mapping[str, Limit]:
 
 
 def list_irreplaceable(environment: Environment) -> list[str]:
-    """The machines that WordPress needs and that have no running peer, whether or not Proxmox HA restarts them."""
-    roles = {role for role in ONE_IS_NEEDED if len(environment.with_role(role)) == 1}
+    """What WordPress needs and has no running peer: machines, whether or not Proxmox HA restarts them, and a NAS."""
+    roles = {role for role in list_needed_roles(environment) if len(environment.with_role(role)) == 1}
     if environment.ndb.replicas == 1:
         roles.add(Role.NDB_DATA)
     if not (environment.edge or environment.page_cache):
         roles.discard(Role.TUNNEL)
-    return [m.name for m in environment.machines if m.role in roles]
+    return [*(m.name for m in environment.machines if m.role in roles), *([THE_NAS] if environment.nfs.server else [])]
 
 
 def describe_irreplaceable(names: Sequence[str]) -> str:

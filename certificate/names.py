@@ -32,6 +32,7 @@ WRITE_NAMES: Mapping[str, str] = {
     "post": "posts",
     "upload": "uploaded files",
     "update": "updates",
+    "order": "orders",
 }
 
 

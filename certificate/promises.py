@@ -8,8 +8,10 @@ from pydantic import BaseModel, ConfigDict, model_validator
 from pytest_bdd.feature import get_features
 from pytest_bdd.parser import ScenarioTemplate
 
+from environments.model import Environment
+
 OWN_SITE = "own_site"  # the key of a promise's text for a site that haproof did not build
-PAGE_CACHE_FEATURE = "page_cache.feature"
+PAGE_CACHE_FEATURE, NAS_FEATURE = "page_cache.feature", "nas.feature"
 
 
 class Promise(BaseModel):
@@ -56,6 +58,17 @@ def get_tags(template: ScenarioTemplate) -> frozenset[str]:
 def needs_page_cache(template: ScenarioTemplate) -> bool:
     """Whether a scenario is about the page cache. Runs and certificates of other targets do not have it."""
     return Path(template.feature.filename).name == PAGE_CACHE_FEATURE
+
+
+def needs_nas(template: ScenarioTemplate) -> bool:
+    """Whether a scenario is about files on a NAS. Runs and certificates of other targets do not have it."""
+    return Path(template.feature.filename).name == NAS_FEATURE
+
+
+def applies_to(template: ScenarioTemplate, environment: Environment) -> bool:
+    """Whether runs and certificates of this target have the scenario."""
+    lacks_cache, lacks_nas = environment.page_cache is None, environment.nfs.server is None
+    return not ((needs_page_cache(template) and lacks_cache) or (needs_nas(template) and lacks_nas))
 
 
 def list_scenarios(folder: Path) -> tuple[ScenarioTemplate, ...]:

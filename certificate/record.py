@@ -210,6 +210,7 @@ class Record(CertificateModel, Versioned):
     site does not make because haproof did not build it. `page_cache` says which way visitors take, if there is one.
     `worst_loss` is the most that the failure of one machine or host costs them. `writes` says which acknowledged
     writes the drills have lost. `settings` are those of the environment file, by their dotted keys.
+    `nas` says what is not tested about the NAS, if that has the site's files.
     """
 
     environment: str
@@ -241,6 +242,7 @@ class Record(CertificateModel, Versioned):
     worst_loss: str = ""
     writes: str = ""
     settings: Mapping[str, str] = {}
+    nas: str = ""
 
     @property
     def certified_loss(self) -> str:

@@ -50,6 +50,8 @@ def list_components(session: Session) -> Mapping[str, Callable[[], str]]:
         "PHP": lambda: _run_in_pods(session, NAMESPACE, SELECTOR, ["php", "-r", "echo PHP_VERSION;"]),
         "NFS server": lambda: _run_on_machine(session, Role.NFS, NFS),
     }
+    if session.environment.nfs.server:  # a client cannot read it
+        del components["NFS server"]
     if session.environment.with_role(Role.TUNNEL):
         components["connector"] = lambda: _run_on_machine(session, Role.TUNNEL, "cloudflared --version")
     if session.environment.page_cache:

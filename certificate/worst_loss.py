@@ -28,7 +28,9 @@ def describe_worst_loss(environment: Environment | None, scenarios: Iterable[Sce
     A machine without a substitute comes first: its outage was short only because the drill brought it back.
     """
     losses = sorted(_read_losses(scenarios, folder), key=lambda loss: loss.visitors.lost, reverse=True)
-    managed = [machine.name for machine in select_managed(environment)] if environment else []
+    managed = (
+        [machine.name for machine in select_managed(environment)] if environment and not environment.nfs.server else []
+    )
     if environment and (names := list_irreplaceable(environment)):
         if worst := next((loss for loss in losses if loss.name in names and loss.visitors.down_s), None):
             line = f"{describe_irreplaceable([worst.name])} ({format_seconds(worst.visitors.down_s)} in the drill)"

@@ -11,13 +11,18 @@ Drill = Mapping[str, Any]
 
 def describe_writes(drill: Drill) -> str:
     """What one drill lost, changed or duplicated, such as “1 post and 19 database rows lost”; empty if nothing."""
-    kinds = {"lost": ("lost", "unsaved"), "changed": ("corrupted",), "duplicated": ("duplicated",)}
+    kinds = {
+        "lost": ("lost", "unsaved"),
+        "changed": ("corrupted",),
+        "duplicated": ("duplicated",),
+        "oversold": ("oversold",),
+    }
     return ", ".join(f"{items} {word}" for word, keys in kinds.items() if (items := _count(drill, keys)))
 
 
 def is_loss_by_design(drill: Drill) -> bool:
     """Whether it lost only writes that were newer than the database's last checkpoint."""
-    return bool(_count(drill, ("unsaved",))) and not _count(drill, ("lost", "corrupted", "duplicated"))
+    return bool(_count(drill, ("unsaved",))) and not _count(drill, ("lost", "corrupted", "duplicated", "oversold"))
 
 
 def summarize_writes(drills: Iterable[Drill]) -> str:

@@ -37,6 +37,7 @@ ACTIONS: Mapping[Sequence[str], Sequence[str]] = {
     (*NODES, *DATABASE, *FILES): ("site declared", "site running"),
     DATABASE: ("NDB cluster started", "SQL nodes restarted", "former address of the database"),
     TUNNEL: ("tunnel declared", "connector running", "public host answers"),
+    (*FILES, *HOSTS): ("files placed",),
     HOSTS: ("machines placed", "drives on shared storage", "Proxmox HA declared"),
     (): (
         *("hypervisor checked", "file compared with the target", "file compared with the disks", "target recorded"),

@@ -257,10 +257,17 @@ def worker_disk_full_budgets(context: BudgetContext) -> Mapping[str, Budget]:
 
 def file_server_budgets(context: BudgetContext) -> Mapping[str, Budget]:
     """Hard mounts wait for the server. Its grace period delays locks, and so every client."""
+    if context.roles.has_nas:
+        return dict.fromkeys((*FILES, *VISITORS, *DATA), NO_OUTAGE)
     timers = context.timers
     start = {"start_by_Proxmox_HA": 2 * timers.ha_round_s} if context.roles.managed else {}
     budget = machine_restart(timers, context.hold_s, **start, grace_period=timers.nfs_grace_s)
     return dict.fromkeys((*FILES, *VISITORS, "write/upload"), budget) | dict.fromkeys(DATA, NO_OUTAGE)
+
+
+def nas_budgets(context: BudgetContext) -> Mapping[str, Budget]:
+    """Hard mounts wait until the NAS can be reached again."""
+    return {**apply_to_site(context, link_repaired(context.timers, context.hold_s)), **dict.fromkeys(DATA, NO_OUTAGE)}
 
 
 def allow_tunnel_failover(without_substitute: Callable[[BudgetContext], Budget]) -> BudgetFunction:
@@ -364,7 +371,7 @@ def host_budgets(context: BudgetContext) -> Mapping[str, Budget]:
         "page/vip": context.page_budget(_compute_host_outage(context, data, cache)),
         "page/public": context.page_budget(_compute_host_outage(context, data, tunnel)),
     }
-    if any(machine in context.roles.managed for machine in context.targets):
+    if not context.roles.has_nas and any(machine in context.roles.managed for machine in context.targets):
         restart = restarted_by_ha(timers, grace_period=timers.nfs_grace_s)
         restart = replace(restart, second_outage=budgets["vip"].second_outage, down_again=budgets["vip"].down_again)
         budgets |= {**dict.fromkeys(FILES, restart), **apply_to_site(context, restart)}

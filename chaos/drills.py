@@ -29,6 +29,7 @@ from chaos.budgets import (
     long_timeout_budgets,
     lossy_worker_budgets,
     machine_budgets,
+    nas_budgets,
     spared_api_budgets,
     split_host_budgets,
     sql_node_budgets,
@@ -324,6 +325,12 @@ DRILLS: Mapping[str, Drill] = {
             (FaultStep("power cut", "file server", 30),),
             file_server_budgets,
             core=True,
+        ),
+        Drill(
+            "nas-unreachable",
+            "the workers cannot reach the NAS for half a minute",
+            (FaultStep("NAS unreachable", "worker", 30, count=-1),),
+            nas_budgets,
         ),
         Drill(
             "connector-power",

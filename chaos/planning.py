@@ -196,7 +196,7 @@ def _list_gaps(environment: Environment, drill: Drill) -> Iterator[DrillGap]:
         visitors = [budgets[service] for service in VISITORS if service in budgets]
         down_s = max((budget.during_fault_s for budget in visitors), default=0)
         reason = f"the site is down for the {down_s:g} s that its fault lasts"
-        if hits_host and any(machine in roles.managed for machine in list_targets([faults])):
+        if hits_host and not roles.has_nas and any(machine in roles.managed for machine in list_targets([faults])):
             down_s = max(budget.total_s for budget in visitors)
             reason = f"the site may be down for {down_s:g} s, until Proxmox HA has restarted the file server"
         if down_s and down_s + INJECTION_S > chaos.stop_after_s:
@@ -226,4 +226,5 @@ def _assume_roles(environment: Environment) -> RoleSnapshot:
         etcd_leader=first,
         replicas=Counter(islice(cycle(workers), environment.wordpress.replicas)),
         caches=environment.cache_machines,
+        has_nas=environment.nfs.server is not None,
     ).placed(environment, place_machines(environment))

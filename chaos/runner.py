@@ -313,7 +313,7 @@ class DrillEngine(ABC, Generic[Data]):
             # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
             with self._monitor.recording_pressure(), exit_stack.pop_all() as running:
                 if write_plan:
-                    processes["writes"].send_plan(write_plan)
+                    processes["writes"].send_plan(self._add_shoppers(write_plan, drill_data))
                 processes["probes"].send_plan(probe_plan)
                 running.enter_context(self._monitor.running())
                 running.callback(self._heal, event_writer)  # on exit, faults are undone before the recorders stop
@@ -384,6 +384,10 @@ class DrillEngine(ABC, Generic[Data]):
 
     def _create_write_targets(self, drill_data: Data) -> None:
         """Create what writers and probes need."""
+
+    def _add_shoppers(self, plan: WritePlan, drill_data: Data) -> WritePlan:
+        """The plan with the shoppers of a test shop, whose products this creates."""
+        return plan
 
     def _delete_write_targets(self) -> None:
         """Delete that again."""
@@ -694,6 +698,11 @@ class DrillRun(DrillEngine[DrillData]):
             except ApiException as error:
                 if error.status != 409:  # exists already
                     raise
+
+    def _add_shoppers(self, plan: WritePlan, drill_data: DrillData) -> WritePlan:
+        if not self.session.environment.wordpress.test_shop:
+            return plan
+        return plan.model_copy(update={"shoppers": drill_data.shop.open()})
 
     def _delete_write_targets(self) -> None:
         # Unlike a deletion by name, this is no error if there is none.

@@ -24,6 +24,7 @@ from chaos.faults.selection import RoleSnapshot
 from chaos.front_page import REDIRECTS_MAX as REDIRECTS_MAX
 from chaos.front_page import VISIT_TIMEOUT_S as VISIT_TIMEOUT_S
 from chaos.front_page import check_public_host, check_site
+from chaos.nas import check_mount, check_nas
 from chaos.page_cache import (
     StoredResponse,
     connect_reader,
@@ -74,6 +75,7 @@ FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for them at its start; later
 BOOT_S = 120  # a machine with a large disk to check may need so long until it responds
 VISITS = ("site", "public host")  # parts whose time limit is the patience of visitors, not that of haproof
 CACHES, METALLB = "page caches", "MetalLB"  # the parts that only a target with a page cache has
+NAS = "NAS"  # the part that only a target with nfs.server has
 CLOCK_TOLERANCE_S = 10.0  # tolerated difference between the clocks of a node, the hypervisor and this computer
 NDB_TIMERS = (
     "SELECT DISTINCT param_name, config_value FROM ndbinfo.config_params JOIN ndbinfo.config_values"
@@ -168,7 +170,8 @@ def list_items(list_call: Callable[..., Any]) -> Sequence[Mapping[str, Any]]:
 def list_parts(environment: Environment) -> tuple[str, ...]:
     """The names of the parts of a target that haproof has built, from the machines to the site."""
     cached = (CACHES, METALLB) if environment.page_cache else ()
-    return ("machines", "nodes", "restarts", "endpoints", "replicas", "add-ons", "database", "site", *cached)
+    files = (NAS,) if environment.nfs.server else ()
+    return ("machines", "nodes", "restarts", "endpoints", "replicas", "add-ons", "database", *files, "site", *cached)
 
 
 def list_moving_addresses(environment: Environment) -> Mapping[Role, IPv4Address]:
@@ -300,6 +303,7 @@ class TargetState(StateReader):
             etcd_leader=leader.result(),
             replicas=replicas.result(),
             caches=environment.cache_machines,
+            has_nas=environment.nfs.server is not None,
         )
         if not environment.hypervisor.hosts:
             return roles
@@ -371,6 +375,7 @@ class TargetState(StateReader):
             "replicas": lambda: in_cluster(self._replicas),
             "add-ons": lambda: in_cluster(self._addons),
             "database": self._database,
+            NAS: partial(check_nas, self.session),
             "site": self._site,
             CACHES: self._caches,
             METALLB: self._service,
@@ -382,6 +387,8 @@ class TargetState(StateReader):
         self._pods.clear()
         require_healthy(self.states())
         require_healthy({"public host": self.public_host()})
+        if self.session.environment.nfs.server:  # no other part needs it
+            require_healthy({"file server": run_check(partial(check_mount, self.session))})
         return True
 
     def public_host(self, timeout_s: float = VISIT_TIMEOUT_S) -> str:

@@ -1,6 +1,7 @@
 """Explains what fails in a replica itself: the site's code, or its files."""
 
 import re
+from posixpath import basename
 
 from chaos.part_state import to_state
 from common.quotes import select_errors, shorten
@@ -8,6 +9,7 @@ from diagnosis.cause import Cause
 from diagnosis.replicas import ROOT, Replica, Stage
 from environments.model import Environment
 from environments.roles import Role
+from provisioning.nas.jobs import RUN_ON_FILES
 from provisioning.nodes.job import SITE_OWNER
 from provisioning.target import manual
 
@@ -50,12 +52,15 @@ def explain_code(environment: Environment, replica: Replica, problem: str) -> Ca
 def explain_files(environment: Environment, replica: Replica) -> Cause:
     """Why a replica cannot read the site's files, or cannot store an upload."""
     probe, server = replica.probe, environment.with_role(Role.NFS)[0]
+    nas = environment.nfs.server
     if not probe.error:
-        return Cause(f"the replica on {replica.node} waits for the file server {server.name}", (), certain=False)
+        source = f"the NAS at {nas}" if nas else f"the file server {server.name}"
+        return Cause(f"the replica on {replica.node} waits for {source}", (), certain=False)
     commands: tuple[str, ...] = ()
     if probe.denied_folder.startswith(f"{ROOT}/") and PLAIN.fullmatch(probe.denied_folder):
         path = f"{environment.nfs.export}{probe.denied_folder.removeprefix(ROOT)}"
-        repairs = (f"chown -R {SITE_OWNER}: {path}", f"chmod -R u+rwX {path}")
+        # A NAS lets no client change owners.
+        repairs = (*(() if nas else (f"chown -R {SITE_OWNER}: {path}",)), f"chmod -R u+rwX {path}")
         commands = tuple(_on_file_server(environment, repair) for repair in repairs)
     elif "Stale file handle" in probe.error:  # a new Pod mounts the directory again
         delete = f"kubectl --kubeconfig /etc/kubernetes/admin.conf delete pod {replica.name}"
@@ -65,4 +70,5 @@ def explain_files(environment: Environment, replica: Replica) -> Cause:
 
 
 def _on_file_server(environment: Environment, command: str) -> str:
-    return manual.on_machine(environment, environment.with_role(Role.NFS)[0], command)
+    as_site = f"{basename(RUN_ON_FILES)} " if environment.nfs.server else ""
+    return manual.on_machine(environment, environment.with_role(Role.NFS)[0], as_site + command)

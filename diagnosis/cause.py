@@ -11,10 +11,10 @@ from pathlib import Path
 from certificate.names import name_role
 from chaos.faults.journal import PendingHeal
 from chaos.part_state import HEALTHY_STATE, Kind, PartState, to_state
-from chaos.state import CACHES, METALLB
+from chaos.state import CACHES, METALLB, NAS
 from common.command import spell
 from environments.model import Environment, Machine
-from environments.placement import select_managed
+from environments.placement import list_needed_roles, select_managed
 from environments.roles import Role
 from provisioning.actions.ndb import UNITS
 from provisioning.actions.site import RECOVERY
@@ -206,7 +206,10 @@ class Analysis:
         """Groups without a working machine explain why the site is down; broken machines of other groups do not."""
         broken = {cause.machine for cause in _select_certain(machines)}
         deciding = [machine for group in self._list_required_groups() if broken.issuperset(group) for machine in group]
-        return [cause for machine in deciding for cause in machines if cause.machine == machine]
+        return [
+            *self._find_nas_cause(),
+            *(cause for machine in deciding for cause in machines if cause.machine == machine),
+        ]
 
     def _conclude_down_outside(self, machines: Sequence[Cause], edge: Sequence[Cause], *, offline: bool) -> Conclusion:
         """The site responds at its virtual address, and not at the public host."""
@@ -328,7 +331,8 @@ class Analysis:
         data, replicas = self.environment.with_role(Role.NDB_DATA), self.environment.ndb.replicas
         yield from (data[at : at + replicas] for at in range(0, len(data), replicas))
         for role in (Role.NDB_SQL, Role.NFS, Role.WORKER, Role.TUNNEL):
-            yield self.environment.with_role(role)
+            if role in list_needed_roles(self.environment):
+                yield self.environment.with_role(role)
 
     @cached_property
     def _unreached_networks(self) -> Mapping[IPv4Network, Machine]:
@@ -348,9 +352,17 @@ class Analysis:
 
     # What can be broken, each with its commands
 
+    def _find_nas_cause(self) -> list[Cause]:
+        """The NAS, if it has the site's files and does not respond."""
+        if not (server := self.environment.nfs.server) or not _is_fault(state := self.checks.get_state(NAS)):
+            return []
+        evidence = ("replicas wait for it, and go on by themselves when it is back",)
+        return [Cause(f"the NAS at {server} {state}", (f"ping {server}",), evidence=evidence)]
+
     def _find_machine_causes(self) -> Iterator[Cause]:
-        """At most one cause per machine; first the hypervisor's API and the networks."""
+        """At most one cause per machine; first the NAS, the hypervisor's API and the networks."""
         environment, checks = self.environment, self.checks
+        yield from (nas := self._find_nas_cause())
         if (machines := checks.get_state("machines")).kind is Kind.TOKEN_REJECTED:
             yield Cause(f"the hypervisor's API rejects the token in {environment.hypervisor.token}", ())
         elif not checks.power and machines.is_unread:
@@ -361,7 +373,8 @@ class Analysis:
             yield Cause(f"this computer reaches no machine in {' and '.join(map(str, unreached))}", routes)
         pending = {heal.vmid: heal.fault for heal in checks.pending}
         for machine in environment.machines:
-            cause = self._find_machine_cause(machine)
+            # The file server mounts the NAS, and may have its disks there.
+            cause = None if nas and machine.role is Role.NFS else self._find_machine_cause(machine)
             if machine.vmid in pending:
                 left = f"a drill has left “{pending[machine.vmid]}” on the {name_role(machine.role)} {machine.name}"
                 cause = Cause(cause.what if cause and cause.certain else left, self._heal_commands, machine)

@@ -43,7 +43,7 @@ from diagnosis.cause import (
 )
 from diagnosis.trace import Tracer
 from environments.model import Environment, Machine
-from environments.roles import ROLES, Role
+from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.clients.cloudflare import PROTECTED, Account
 from provisioning.clients.disks import build_disk_script, parse_disks
@@ -82,7 +82,8 @@ class Placement(NamedTuple):
 def list_units(environment: Environment, role: Role) -> tuple[tuple[str, ...], ...]:
     """The systemd units of a machine, as in `RoleSpec.units`; keepalived only if it must have a virtual address."""
     cache = ((CACHE_UNIT,),) if environment.page_cache and role is Role.TUNNEL else ()
-    return ROLES[role].units + cache + ((("keepalived",),) if role in list_moving_addresses(environment) else ())
+    moving = (("keepalived",),) if role in list_moving_addresses(environment) else ()
+    return environment.list_units(role) + cache + moving
 
 
 def build_report_script(environment: Environment, machine: Machine) -> str:

@@ -179,6 +179,7 @@ def parse_environment(raw: dict[str, Any], path: Path) -> Environment:
         errors += validation.check_database_clients(environment)
         errors += validation.check_database_network(environment)
         errors += validation.check_page_cache(environment)
+        errors += validation.check_nas(environment)
     if environment and not environment.hypervisor.provider:
         errors += validation.check_files(environment)
     if errors or environment is None:

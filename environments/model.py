@@ -11,7 +11,7 @@ from typing import Annotated
 from pydantic import Field, PrivateAttr, field_validator
 
 from common.formats import FORMAT
-from environments.roles import Role
+from environments.roles import NAS_UNIT, ROLES, Role
 from environments.sections.backup import WEEKDAY as WEEKDAY
 from environments.sections.backup import Backup as Backup
 from environments.sections.backup import Keep as Keep
@@ -97,7 +97,7 @@ class Environment(Section):
     kubernetes: Annotated[Kubernetes, Field(description="Kubernetes")]
     metallb: Annotated[MetalLb, Field(description="load balancer")]
     ndb: Annotated[Ndb, Field(description="database")]
-    nfs: Annotated[Nfs, Field(description="file server")]
+    nfs: Annotated[Nfs, Field(description="the site's files")]
     wordpress: Annotated[WordPress, Field(description="the site")]
     page_cache: Annotated[
         PageCache | None, Field(description="if absent, WordPress renders each page for each request")
@@ -134,6 +134,8 @@ class Environment(Section):
             sentences.append(f"Proxmox VE is emulated by “{self.hypervisor.provider}”.")
             if self.hypervisor.hosts:
                 sentences.append("So are its hosts, their power and storage, and the timers of Proxmox HA.")
+            if self.nfs.server:
+                sentences.append("The NAS is NFS-Ganesha on the same computer.")
             if self.wordpress.internet_access:
                 sentences.append("wordpress.org and its updates are emulated.")
         if self.edge and self.edge.api_url:
@@ -183,6 +185,15 @@ class Environment(Section):
     def service_address(self) -> IPv4Address:
         """The address that MetalLB announces. No page cache is between it and WordPress."""
         return self.page_cache.origin if self.page_cache else self.wordpress.vip
+
+    @property
+    def nfs_address(self) -> IPv4Address:
+        """The address from which the replicas mount the site's files."""
+        return self.nfs.server or self.address_from(self.with_role(Role.WORKER)[0], self.with_role(Role.NFS)[0])
+
+    def list_units(self, role: Role) -> tuple[tuple[str, ...], ...]:
+        """`RoleSpec.units`; beside a NAS, the file server only mounts that."""
+        return ((NAS_UNIT,),) if role is Role.NFS and self.nfs.server else ROLES[role].units
 
     @property
     def cache_machines(self) -> tuple[Machine, ...]:

@@ -34,6 +34,7 @@ BY_KEY = {
     "fingerprint": "a SHA-256 fingerprint: 64 hexadecimal digits, with or without colons",
     "folders": "the name of a folder, without control characters",
     "health_command": "a shell command",
+    "nfs.path": "an absolute path without spaces, such as /mnt/tank/web",
     "host": "a host name or an IPv4 address, without a port",
     "host_key": "a type and a key, as `ssh-keyscan -t ed25519 HOST` prints them after the name",
     "image_checksum": "sha256: or sha512: and a checksum in lowercase, or url: and the URL of a SHA512SUMS file",

@@ -43,6 +43,11 @@ def select_managed(environment: Target) -> tuple[Machine, ...]:
     return tuple(machine for machine in environment.machines if ROLES[machine.role].single)
 
 
+def list_needed_roles(environment: Environment) -> tuple[Role, ...]:
+    """The roles of which visitors need one machine; with a NAS, the file server is none of them."""
+    return tuple(role for role in ONE_IS_NEEDED if not (role is Role.NFS and environment.nfs.server))
+
+
 def choose_storage(environment: Environment, machine: Machine) -> str:
     """The storage for the disks of a machine."""
     hypervisor = environment.hypervisor
@@ -98,7 +103,7 @@ def _list_losses(environment: Environment, placement: Placement, host: str) -> I
     members = environment.with_role(Role.CONTROL_PLANE)
     if 2 * len(on_host(members)) >= len(members):
         yield f"{len(on_host(members))} of {len(members)} members of etcd ({name(on_host(members))})"
-    for role in ONE_IS_NEEDED:
+    for role in list_needed_roles(environment):
         machines = [machine for machine in environment.with_role(role) if machine not in select_managed(environment)]
         if machines and len(on_host(machines)) == len(machines):
             yield f"{'every' if len(machines) > 1 else 'the only'} {ROLES[role].label} ({name(machines)})"

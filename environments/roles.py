@@ -39,6 +39,7 @@ class RoleSpec:
     restart_rank: int = 0
 
 
+NAS_UNIT = "haproof-nas"  # mounts the site's files on a file server that does not serve them
 KUBERNETES_UNITS = (("containerd",), ("kubelet",))
 # In the order of a visitor's request, as pages show them.
 ROLES: Mapping[str, RoleSpec] = {

@@ -280,6 +280,27 @@ def check_page_cache(environment: Environment) -> Iterator[InvalidSetting]:
             yield InvalidSetting("page_cache.memory_mib", message)
 
 
+def check_nas(environment: Environment) -> Iterator[InvalidSetting]:
+    """A NAS at an address of the target, or without backups on another device.
+
+    The environment must have no other errors.
+    """
+    server, backup = environment.nfs.server, environment.backup
+    if server is None:
+        return
+    taken = {address: machine.name for machine in environment.machines for address in machine.addresses.values()}
+    taken |= dict.fromkeys(environment.virtual_addresses.values(), "a virtual address")
+    if server in taken or server in environment.metallb.range:
+        message = f"{server} is taken by {taken.get(server, 'metallb.range')}; expected the address of the NAS"
+        yield InvalidSetting("nfs.server", message)
+    if backup is None:
+        message = "is missing; expected it with nfs.server, because backups of machines lack the files on the NAS"
+        yield InvalidSetting("backup", message)
+    elif str(server) in re.split(r"[^\w.-]", backup.repository):
+        message = f"is on the NAS {server}; expected another device, which is not lost with the site's files"
+        yield InvalidSetting("backup.repository", message)
+
+
 def check_machine_backups(backups: MachineBackups, hypervisor: Hypervisor) -> Iterator[InvalidSetting]:
     """Backups on the storage that also has the machines' disks."""
     if backups.storage in (hypervisor.storage, hypervisor.shared_storage):

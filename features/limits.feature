@@ -39,6 +39,7 @@ Feature: Single points of failure
 
     @P7 @power_cut @core
     Scenario: Losing the file server makes uploads wait and fails none
+      Given the site's files on the file server
       When the file server loses its power for half a minute
       Then uploads wait for the file server, and none of them fails
       And no acknowledged write is lost, doubled or changed

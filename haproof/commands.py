@@ -53,7 +53,8 @@ def main(
 def init(
     name: Annotated[str, typer.Argument(help="Name of the site; the file is NAME.toml.")],
     design: Annotated[
-        str, typer.Option(help="Built-in design: seed, ha-seed, or for the lab: lab, ha, supported, cached, cluster.")
+        str,
+        typer.Option(help="Built-in design: seed, ha-seed, or for the lab: lab, ha, supported, cached, cluster, nas."),
     ] = "seed",
     api_url: Annotated[str, typer.Option(metavar="URL", help="Proxmox VE, such as https://192.0.2.5:8006.")] = "",
     ca: Annotated[str, typer.Option(metavar="FILE", help="Copy of the host's /etc/pve/pve-root-ca.pem.")] = "",
@@ -74,6 +75,8 @@ def init(
     zone_id: Annotated[str, typer.Option(help="ID of the domain's zone at Cloudflare.")] = "",
     cloudflare_token: Annotated[str, typer.Option(help="Where its API token is: env:NAME or file:PATH.")] = "",
     page_cache: Annotated[str, typer.Option(metavar="yes|no", help="Cache public pages on the tunnel machines.")] = "",
+    nas: Annotated[str, typer.Option(metavar="ADDRESS:/EXPORT", help="NAS for the site's files, or none.")] = "",
+    backup_repository: Annotated[str, typer.Option(help="restic's repository; a site on a NAS needs one.")] = "",
 ) -> None:
     """Write the environment file of a new site.
 

@@ -29,7 +29,7 @@ DESIGNS = ("lab", "ha", "cluster")  # the environments that `doctor` checks by d
 ADMIN_CONF = "/etc/kubernetes/admin.conf"
 # `down --delete` removes these from the state directory; the token, keys and certificates stay. It also removes the
 # emulated Cloudflare account: a new target has a new id and could not take over the public host.
-MACHINE_DIRECTORIES = ("guests", "qemu-server", "storage", "tasks")
+MACHINE_DIRECTORIES = ("guests", "qemu-server", "storage", "tasks", "nas")
 CLOUDFLARE_ACCOUNT_FILE = Path("edge/cloudflare.json")
 
 DETAILS = (
@@ -69,6 +69,12 @@ def _request(operation: str, *arguments: object) -> Any:
         return control.request(paths, operation, *arguments)
     except control.ControlError as error:
         _fail(str(error))
+
+
+def _request_of_nas(operation: str, name: str) -> None:
+    """Nothing is done in a lab whose NAS has no exports."""
+    if (Paths.default().state / "nas").exists():
+        _request(operation, name)
 
 
 def _list_hosts(daemon: DaemonRecord) -> list[dict[str, Any]]:
@@ -241,7 +247,7 @@ def host(power: Plug, name: HostName) -> None:
 
 @app.command()
 def nas(power: Plug) -> None:
-    """Take the shared storage away, or bring it back. Example: nas off."""
+    """Cut the power of the NAS, or bring it back. Example: nas off."""
     typer.echo(_request("switch_nas", power is Plug.ON))
 
 
@@ -381,6 +387,7 @@ def snapshot(name: str) -> None:
     try:
         _run_on_all(api, running, lambda machine: machine.status.suspend.post())
         _run_on_all(api, vms, lambda machine: machine.snapshot.post(snapname=name))
+        _request_of_nas("snapshot_nas", name)
     finally:
         _run_on_all(api, running, _resume)
     typer.echo(f"took snapshot {name} of {len(vms)} machines")
@@ -403,6 +410,7 @@ def rollback(name: str) -> None:
     with _without_ha(api):
         _run_on_all(api, running, lambda machine: machine.status.stop.post())
         _run_on_all(api, vms, lambda machine: machine.snapshot(name).rollback.post())
+        _request_of_nas("roll_back_nas", name)
         _run_on_all(api, running, lambda machine: machine.status.start.post())
     typer.echo(f"rolled {len(vms)} machines back to {name} and restarted {len(running)}")
 

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.provider_interface import ProviderDown, ProviderError
-from lab import installation
+from lab import installation, nas
 from lab.daemon import control, doctor, namespace, resources
 from lab.daemon.lock import DaemonRecord, LabBusyError, find_running_daemon
 from lab.guests.driver import VirtualMachines
 from lab.guests.virtual import qemu
 from lab.mirror import choice, content
-from lab.mirror.store import BuildError
+from lab.mirror.recipes.nas import NasSystem
+from lab.mirror.store import BuildError, builds
 from lab.paths import Paths
 from lab.pve import hosts
 
@@ -107,23 +108,31 @@ def enter(**options: str) -> None:
     """Move the calling thread, and threads it starts later, into the lab's network. Starts the lab if it is not up.
 
     `options` are the environment's `provider_options`: `source`, `virtual_machines` (names separated by spaces),
-    `hosts` (1 or 3), and `kubernetes` (the version that the mirror serves). Idempotent. Raises ProviderError.
+    `hosts` (1 or 3), `nas` (one of `nas.VARIANTS`), and `kubernetes` (the version that the mirror serves). Idempotent.
+    Raises ProviderError.
     """
     kubernetes = options.pop("kubernetes", content.MINORS[0])
     default_source = options.pop("source", "build")
     source = os.environ.get(SOURCE) or default_source
     names = options.pop("virtual_machines", "").split()
     host_count = options.pop("hosts", "1")
+    variant = options.pop("nas", "")
     if options:
         raise ProviderError(
             f"the lab has no provider option {', '.join(sorted(options))}; "
-            "its options are hosts, kubernetes, source and virtual_machines"
+            "its options are hosts, kubernetes, nas, source and virtual_machines"
         )
     if host_count not in ("1", "3"):
         raise ProviderError(f'the provider option hosts of the lab must be "1" or "3", not "{host_count}"')
+    if variant and variant not in nas.VARIANTS:
+        raise ProviderError(f'the provider option nas of the lab must be {" or ".join(nas.VARIANTS)}, not "{variant}"')
     paths = Paths.default()
     try:
         daemon = up(paths, source=source, kubernetes=kubernetes)
+        if variant:
+            namespace.leave_joined_network()  # for downloads
+            system = builds(paths).ensure(NasSystem(), {}, _print_progress) / "root"
+            control.request(paths, "provide_nas", variant, str(system))
         choose_virtual_machines(paths, names)
         if hosts.read_count(Path(daemon.state)) != int(host_count):
             control.request(paths, "resize", int(host_count))

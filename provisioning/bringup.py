@@ -50,6 +50,7 @@ from provisioning.edge.connector import Connector
 from provisioning.edge.detour import TunnelDetoured
 from provisioning.edge.forms import FormsClosed, FormsOpened
 from provisioning.edge.publish import AccessDeclared, ConnectorRunning, HostNamed, PublicHostReady, TunnelDeclared
+from provisioning.nas.move import FilesPlaced
 from provisioning.page_cache.address import AddressAtCaches, AddressAtMetalLb, CacheServiceDeclared
 from provisioning.page_cache.leftovers import CachesRemoved
 from provisioning.remote.needs import list_remote_errors
@@ -156,6 +157,7 @@ def create_actions(
         SpeakersShareKey(cluster),
         ready,
         *((TunnelDetoured(account, cluster),) if account else ()),
+        FilesPlaced(survey, cluster, NodesPrepared(survey, environment.with_role(Role.NFS))),
         SiteBegun(survey),
         *((SiteRestored(restore, database), LocalTablesListed(restore, database)) if restore else ()),
         *((HostNamed(account), FormsClosed(account)) if account else ()),
@@ -164,7 +166,7 @@ def create_actions(
             if environment.page_cache
             else (AddressAtMetalLb(survey, cluster),)
         ),
-        SiteDeclared(cluster),
+        SiteDeclared(cluster, find_name_server=survey.find_name_server),
         site,
         SqlNodesRestarted(database, ndb_cluster, survey.running, prepared.ndb_digest),
         AccountsTidied(database, survey.running, lambda: survey.recorded("account")),

@@ -1,7 +1,8 @@
 """`haproof remove`: delete everything that builds of an environment created."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 
 import typer
@@ -19,11 +20,13 @@ from provisioning.clients.proxmox_ha import HaManager
 from provisioning.clients.public_name import forget_record
 from provisioning.edge.forms import FormsClosed
 from provisioning.edge.publish import AccessDeclared, build_people_policy, build_suite_policy
+from provisioning.nas.place import Place
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
 from provisioning.target.identity import hash_placement
 from provisioning.target.state import State
+from provisioning.target.survey import Survey
 
-DISCONNECTED_TIMEOUT_S = 120
+DISCONNECTED_TIMEOUT_S, READ_TIMEOUT_S = 120, 10
 
 
 @dataclass(frozen=True)
@@ -49,6 +52,19 @@ def list_removals(session: Session) -> list[Removal]:
         *(_tunnel(account) if account else ()),
         *(_access(account, session.state) if account else ()),
     ]
+
+
+def describe_kept_files(session: Session) -> str:
+    """The folder on the NAS, which no removal touches; empty without one."""
+    environment = session.environment
+    if not environment.nfs.server:
+        return ""
+    survey = Survey(environment, session.hypervisor, replace(session.shell, limit_s=READ_TIMEOUT_S))
+    with suppress(ActionFailed):
+        survey.read()
+    place = Place.parse(next(iter(survey.recorded("files")), ""))
+    unknown = f"a folder haproof-{environment.name}-* of {environment.nfs.server}:{environment.nfs.path}"
+    return f"the site's files stay in {place.parent if place else unknown}"
 
 
 def _backup_job(environment: Environment, hypervisor: ProxmoxClient) -> Iterator[Removal]:
@@ -156,6 +172,8 @@ def main(env: Env, confirm: Confirm = "") -> None:
             objects = list_removals(session)
             for removal in objects:
                 say(f"- {removal.line}")
+            if objects and (kept := describe_kept_files(session)):
+                say(kept)
             if not objects:
                 say("there is nothing to delete")
             elif confirm != name:

@@ -25,7 +25,7 @@ from chaos.evaluation.report import COLUMNS, format_result, write_report
 from chaos.existing.runner import choose_run
 from chaos.faults.healer import SharedHealer, heal_now, start_healer
 from chaos.faults.journal import HealFailed
-from chaos.record.history import UPDATE, History
+from chaos.record.history import ORDER, UPDATE, History
 from chaos.runner import DrillRun, Observer, build_command
 from chaos.services import API, DATA, FILES, ORIGIN, PAGES, PUBLIC, PUBLIC_LONG_TIMEOUT, VISITORS, WRITES
 from common.provider_interface import ProviderError
@@ -424,8 +424,9 @@ def check_writes(result: DrillResult, window_s: float = 0.0) -> None:
         if item_type not in item_types:
             raise Inconclusive(f"the drill tried no {name_service(service)}")
         check_finding(item_types[item_type].finding, result.drill_findings)
-    if UPDATE in item_types:
-        check_finding(item_types[UPDATE].finding, result.drill_findings)
+    for item_type in (UPDATE, ORDER):
+        if item_type in item_types:
+            check_finding(item_types[item_type].finding, result.drill_findings)
 
 
 @then("the target is whole again by itself")

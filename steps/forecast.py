@@ -15,7 +15,7 @@ from pathlib import Path
 import typer
 
 from certificate.limits import mark_unbuilt
-from certificate.promises import Promise, get_tags, list_scenarios, needs_page_cache, read
+from certificate.promises import Promise, applies_to, get_tags, list_scenarios, read
 from certificate.verdict import CORE, DRILL, NOT_SELECTED, evaluate
 from chaos.drills import DRILLS
 from chaos.planning import DrillGap, forecast_gaps
@@ -93,7 +93,7 @@ def _plan_scenarios(environment: Environment) -> list[PlannedScenario]:
     """All scenarios; of the drills, a run selects the core ones."""
     scenarios = []
     for template in list_scenarios(FEATURES):
-        if needs_page_cache(template) and not environment.page_cache:
+        if not applies_to(template, environment):
             continue
         tags, steps = get_tags(template), frozenset(step.name for step in template.steps)
         finding = NOT_SELECTED if DRILL in tags and CORE not in tags else Finding(Verdict.PROVEN)

@@ -16,6 +16,7 @@ from provisioning.actions.machines import REMOVED_TAG, in_parallel, size_gib
 from provisioning.actions.restarts import FILE_SYSTEM_SHARE_MIN
 from provisioning.clients.proxmox import ProxmoxClient, Vm, parse_cards, select_own_vms
 from provisioning.clients.ssh import Unreachable
+from provisioning.nas.jobs import DEFINE_WITHOUT_NAS
 from provisioning.nodes.texts import MOUNT_DISKS
 from provisioning.session import Session
 from provisioning.target.edits import declared_addresses, format_addresses, given_addresses
@@ -44,10 +45,11 @@ wait
 # Prints for each directory the size in bytes of the file system mounted there, if any, and whether boot mounts it too:
 # by the script MOUNT_DISKS of the service haproof-disks, or by fstab.
 READ_DISKS = f"""\
+{DEFINE_WITHOUT_NAS.replace("{", "{{").replace("}", "}}")}
 for directory in {{directories}}; do
     systemctl is-enabled --quiet haproof-disks && grep -qs "^mount_disk .* $directory$" {MOUNT_DISKS} && boot=yes ||
         findmnt --fstab --mountpoint $directory > /dev/null && boot=yes || boot=no
-    echo $directory $(findmnt --noheadings --bytes --output SIZE --mountpoint $directory) $boot
+    echo $directory $(without_nas findmnt --noheadings --bytes --output SIZE --mountpoint $directory) $boot
 done
 """
 

@@ -18,6 +18,7 @@ from certificate.names import SERVICES, WRITE_NAMES, name_figure, name_role, nam
 from certificate.prediction import PredictedLoss
 from certificate.record import TOO_SLOW, MachineRecord, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import DRILL, Outcome, select_deciding_finding
+from certificate.waits import describe_waits
 from certificate.writes import describe_writes, summarize_writes
 from common.verdict import Gap, Verdict
 from environments.roles import ROLES
@@ -189,7 +190,7 @@ def templates() -> Environment:
     loader = PackageLoader("certificate")
     made = Environment(loader=loader, autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
     made.filters |= {"seconds": format_seconds, "service": name_service, "figure": name_figure, "role": name_role}
-    made.filters["capitalize_first"] = capitalize_first
+    made.filters |= {"capitalize_first": capitalize_first, "waits": describe_waits}
     made.globals |= {"classes": CLASSES, "icons": ICONS, "signs": SIGNS, "results": RESULTS, "write_names": WRITE_NAMES}
     return made
 

@@ -80,6 +80,7 @@ class BuiltSubject(Subject):
             "machines": _machines(self._target),
             "shared_parts": limits.list_shared_parts(self._target.environment),
             "warnings": tuple(self._outlook.warnings),
+            "nas": limits.describe_nas(self._target.environment),
             "page_cache": limits.describe_page_cache(self._target.environment),
         }
 

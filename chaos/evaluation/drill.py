@@ -21,6 +21,7 @@ from chaos.evaluation.loss import RoundLoss, get_response_max_s, is_delay_only, 
 from chaos.evaluation.readings import RecordReadings
 from chaos.evaluation.service import Measurements, ServiceResult
 from chaos.evaluation.updates import summarize_updates
+from chaos.evaluation.waits import Wait, measure_waits
 from chaos.evaluation.writes import WriteSummary, summarize_writes
 from chaos.record.history import (
     CPU_TIME,
@@ -63,7 +64,8 @@ class DrillResult:
     `detected_s`: from the first fault until the target itself reported a change. `redundant_s`: from undoing the faults
     until all of the target was healthy. `unrecovered` are about services that did not work even then.
     `unmeasured`: when requests with a time limit did not reach the target. If a rule was broken, even in doubt,
-    `broken_s` is its time, and `cause` what the record shows about that time.
+    `broken_s` is its time, and `cause` what the record shows about that time. `waits` are the longest ones of
+    shoppers and editors.
     """
 
     faults: tuple[InjectedFault, ...]
@@ -78,6 +80,7 @@ class DrillResult:
     unmeasured: tuple[Doubt, ...] = ()
     broken_s: tuple[float, float] | None = None
     cause: str = ""
+    waits: tuple[Wait, ...] = ()
 
 
 def evaluate_record(history: History) -> DrillResult:
@@ -116,6 +119,8 @@ def _evaluate(history: History) -> DrillResult:
     by_importance = sorted(judged, key=lambda service: get_service_order(service.name))
     lost = [summary.finding for summary in written if summary.finding.verdict is Verdict.REFUTED]
     findings = [*drill_findings, *lost, *(part.finding for parts in (by_importance, written) for part in parts)]
+    waits = measure_waits(history, faults)
+    findings += [wait.judge(wait.allowed_s) for wait in waits if wait.allowed_s is not None]
     finding = select_deciding_finding(findings) if findings else Finding(Verdict.INCONCLUSIVE, "nothing was tested")
     return DrillResult(
         faults,
@@ -129,6 +134,7 @@ def _evaluate(history: History) -> DrillResult:
         readings.list_unrecovered(),
         readings.list_unsent(),
         *_explain(finding, by_importance, readings.seen),
+        waits,
     )
 
 

@@ -14,6 +14,7 @@ from rich.table import Table
 from certificate.names import WATCHED, WRITE_NAMES, get_service_order, name_service
 from certificate.output import page
 from certificate.prediction import PredictedLoss
+from certificate.waits import SHOPPERS, describe_waits
 from chaos.evaluation.drill import DrillResult, ServiceResult, evaluate_record, get_response_max_s, is_delay_only
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.split import describe_splits
@@ -128,9 +129,11 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
                 "duplicated": summary.duplicated,
                 "corrupted": summary.corrupted,
                 "checked": summary.checked,
+                "oversold": summary.oversold,
             }
             for summary in result.writes
         },
+        "waits": [asdict(wait) for wait in result.waits],
     }
 
 
@@ -172,7 +175,7 @@ def print_result(history: History, result: DrillResult, console: Console, *, ver
         is_measured = bool(service.outages) or service.finding.verdict is Verdict.PROVEN
         line = describe_watched(service.name, service.down_s, service.partial_s, is_measured=is_measured)
         console.print(line, highlight=False, markup=False, emoji=False)
-    for line in [*_describe_lost_writes(result), *_describe_forgiven(result), *details]:
+    for line in [*_describe_waits(result), *_describe_lost_writes(result), *_describe_forgiven(result), *details]:
         console.print(line, highlight=False)
     for line in _list_notes(history, result):
         console.print(line, highlight=False, markup=False, emoji=False)
@@ -264,6 +267,12 @@ def _read_rates(history: History) -> str:
     return next((change.state for change in history.select(StateChange) if change.subject == RATES), "")
 
 
+def _describe_waits(result: DrillResult) -> Iterator[str]:
+    """For lost hosts, and with shoppers."""
+    if any(fault.host for fault in result.faults) or any(wait.people == SHOPPERS for wait in result.waits):
+        yield from (f"Longest wait {line}" for line in describe_waits(map(asdict, result.waits)))
+
+
 def _describe_lost_writes(result: DrillResult) -> Iterator[str]:
     """Acknowledged writes that are missing or wrong, with the first name of each kind."""
     for summary in result.writes:
@@ -271,6 +280,7 @@ def _describe_lost_writes(result: DrillResult) -> Iterator[str]:
             (summary.lost, "lost"),
             (summary.corrupted, "changed"),
             (summary.duplicated, "duplicated"),
+            (summary.oversold, "oversold"),
             (summary.unsaved, "lost, but newer than the database's last checkpoint"),
         ):
             if names:

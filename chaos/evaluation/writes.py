@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
-from chaos.record.history import StoredItem, WriteResult
+from chaos.record.history import SCARCE, SCARCE_STOCK, StoredItem, WriteResult
 from common.verdict import Finding, Verdict
 
 
@@ -14,6 +14,7 @@ class WriteSummary:
 
     `unsaved` are lost as well, but the target may lose them by design: they are newer than the database's last
     checkpoint. `checked`: the drill has read what exists. `failed_s`: when those were sent that were not acknowledged.
+    `oversold` are the confirmed orders of the scarce product that its stock did not cover.
     """
 
     item_type: str
@@ -25,16 +26,18 @@ class WriteSummary:
     corrupted: tuple[str, ...]
     checked: bool = True
     failed_s: tuple[float, ...] = ()
+    oversold: tuple[str, ...] = ()
 
     @property
     def finding(self) -> Finding:
-        """Refuted by a lost, corrupted or duplicated write; inconclusive if none was acknowledged or checked."""
+        """Refuted by any write that is wrong; inconclusive if none was acknowledged or checked."""
         if not self.checked:
             return Finding(Verdict.INCONCLUSIVE, f"the drill did not check its writes ({self.item_type})")
         for names, problem in (
             (self.lost, "acknowledged and lost"),
             (self.corrupted, "found with different content"),
             (self.duplicated, "found twice"),
+            (self.oversold, "confirmed without stock"),
         ):
             if names:
                 return Finding(
@@ -82,6 +85,8 @@ def _summarize_type(
     digests = {(item.name, item.digest) for item in stored}
     acknowledged = {name: write for name, write in written.items() if write.acknowledged}
     lost = {name: write for name, write in acknowledged.items() if not copies[name]}
+    # If the database may lose an order, it may also lose the change of the stock.
+    sold = [name for name, write in acknowledged.items() if name.startswith(SCARCE) and not may_be_lost(write)]
     return WriteSummary(
         item_type,
         tried=len(written),
@@ -91,4 +96,5 @@ def _summarize_type(
         duplicated=tuple(name for name in written if copies[name] > 1),
         corrupted=tuple(n for n, write in acknowledged.items() if copies[n] and (n, write.digest) not in digests),
         failed_s=tuple(write.started_s for write in written.values() if not write.acknowledged),
+        oversold=tuple(sold[SCARCE_STOCK:]),
     )

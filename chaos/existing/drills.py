@@ -224,7 +224,9 @@ def _explain_unsupported(session: SiteSession, kind: FaultKind, machine: SiteMac
         return machine.no_vm or "add [hypervisor]"
     if isinstance(kind, ShellFault) and not session.site.ssh:
         return "add [ssh]"
-    is_general = isinstance(kind, ShellFault) and scripts.EXPORT not in kind.inject_script
+    is_general = isinstance(kind, ShellFault) and not any(
+        key in kind.inject_script for key in (scripts.EXPORT, scripts.NAS)
+    )
     if not (is_general or isinstance(kind, HypervisorFault) or kind.name == BY_HAND.name):
         return ONLY_BUILT
     try:

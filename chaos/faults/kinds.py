@@ -284,6 +284,27 @@ class FilterFault(ShellFault):
         return f"on {machine.name}: {scripts.REMOVE_FILTER}"
 
 
+def _has_nas(session: AnySession) -> bool:
+    return not isinstance(session, SiteSession) and session.environment.nfs.server is not None
+
+
+class NasFault(FilterFault):
+    """A machine gets no packets from the NAS. The NAS itself is not touched."""
+
+    def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
+        """Also that there is no NAS."""
+        return super().unsupported_reason(session, machine) if _has_nas(session) else "the file has no nfs.server"
+
+
+class FileServerFault(ShellFault):
+    """A fault of the file server's export, or of its NFS server."""
+
+    def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
+        """With a NAS, it has neither."""
+        on_nas = "the site's files are on a NAS, which no drill fills or stops"
+        return on_nas if _has_nas(session) else super().unsupported_reason(session, machine)
+
+
 @dataclass(frozen=True)
 class PodFault(FaultKind):
     """A fault of the site's Pods, injected over the Kubernetes API, which replaces them: there is nothing to undo."""
@@ -429,11 +450,11 @@ def _restart_replicas(session: Session, _: Machine) -> None:
     session.cluster.apps.patch_namespaced_deployment(NAME, NAMESPACE, body, _request_timeout=REQUEST_TIMEOUT_S)
 
 
-def _packet_filter(name: str, rule: str, *, mutual: bool = False) -> ShellFault:
+def _packet_filter(name: str, rule: str, *, mutual: bool = False, kind: type[FilterFault] = FilterFault) -> ShellFault:
     """A fault that applies a rule of nftables to all packets that arrive. A `mutual` one also stops the peers' ARP."""
     inject_script = scripts.filter_packets(rule) + (f"; {scripts.DROP_ARP_FROM_PEERS}" if mutual else "")
     heal_script = f"{scripts.SAVE_FILTER}; {scripts.REMOVE_FILTER}"
-    return FilterFault(name, inject_script, heal_script, scripts.NEEDS_NFT, scripts.STILL_FILTERED, mutual=mutual)
+    return kind(name, inject_script, heal_script, scripts.NEEDS_NFT, scripts.STILL_FILTERED, mutual=mutual)
 
 
 NETWORK_FAULTS: Sequence[FaultKind] = (
@@ -452,8 +473,9 @@ NETWORK_FAULTS: Sequence[FaultKind] = (
 def _list_process_faults() -> Iterator[FaultKind]:
     for name, unit in scripts.UNITS.items():
         start, running = scripts.start_unit(unit), scripts.check_unit_running(unit)
-        yield ShellFault(f"{name} killed", scripts.kill_unit(unit), start, scripts.check_main_process(unit), running)
-        yield ShellFault(f"{name} stopped", scripts.stop_unit(unit), start, scripts.check_unit_exists(unit), running)
+        kind = FileServerFault if name == "NFS server" else ShellFault
+        yield kind(f"{name} killed", scripts.kill_unit(unit), start, scripts.check_main_process(unit), running)
+        yield kind(f"{name} stopped", scripts.stop_unit(unit), start, scripts.check_unit_exists(unit), running)
     for name in scripts.CONTAINERS:
         precheck = scripts.check_container_runs(name)
         # Kubelet starts it again, so there is nothing to undo.
@@ -472,10 +494,11 @@ def _list_resource_faults() -> Iterator[FaultKind]:
     )
     yield ShellFault("memory full", scripts.FILL_MEMORY, scripts.FREE_MEMORY, scripts.NEEDS_MEMORY, scripts.STILL_FULL)
     for name, folder in scripts.DIRECTORIES.items():
+        kind = FileServerFault if folder == scripts.EXPORT else ShellFault
         rest = scripts.free_disk(folder), scripts.check_own_disk(folder), scripts.check_disk_freed(folder)
-        yield ShellFault(f"{name} full", scripts.fill_disk(folder), *rest)
+        yield kind(f"{name} full", scripts.fill_disk(folder), *rest)
         rest = scripts.free_inodes(folder), scripts.check_few_inodes(folder), scripts.check_inodes_freed(folder)
-        yield ShellFault(f"{name} out of inodes", scripts.use_up_inodes(folder), *rest)
+        yield kind(f"{name} out of inodes", scripts.use_up_inodes(folder), *rest)
 
 
 KINDS: Mapping[str, FaultKind] = {
@@ -487,6 +510,7 @@ KINDS: Mapping[str, FaultKind] = {
         HangFault("hang", lambda hypervisor, machine: hypervisor.suspend(machine.vmid), _resume),
         HypervisorFault("reboot", lambda hypervisor, machine: hypervisor.reboot(machine.vmid), _start),
         *NETWORK_FAULTS,
+        _packet_filter("NAS unreachable", f"ip saddr {scripts.NAS} counter drop", kind=NasFault),
         *_list_process_faults(),
         HostFault("hypervisor lost", takes_down=True),
         MaintenanceFault("hypervisor emptied"),

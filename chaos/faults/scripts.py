@@ -32,6 +32,7 @@ CONTAINERS = (
 STATIC_PODS = CONTAINERS[:4]
 # Placeholders in scripts: the folder that the file server exports, and the MAC addresses of a partition's other side.
 EXPORT, PEER_MACS = "@EXPORT@", "@PEER_MACS@"
+NAS = "@NAS@"  # and the address of the NAS
 # Directories whose file system can be filled.
 DIRECTORIES: Mapping[str, str] = {
     "/var": "/var",
@@ -86,9 +87,9 @@ STILL_FULL = f"! mountpoint -q {MEMORY} || echo 'its memory is still taken'"
 
 
 def fill_placeholders(script: str, environment: Target, peer_macs: Iterable[str] = ()) -> str:
-    """Replace EXPORT and PEER_MACS."""
-    if EXPORT in script and isinstance(environment, Environment):  # a site that haproof did not build has no [nfs]
-        script = script.replace(EXPORT, environment.nfs.export)
+    """Replace EXPORT, NAS and PEER_MACS."""
+    if isinstance(environment, Environment):  # a site that haproof did not build has no [nfs]
+        script = script.replace(EXPORT, environment.nfs.export).replace(NAS, str(environment.nfs.server))
     return script.replace(PEER_MACS, ", ".join(peer_macs))
 
 
@@ -219,6 +220,7 @@ def check_own_disk(directory: str) -> str:
     return (
         f'case "$(findmnt -n -r -o FSTYPE,FSROOT -T {directory} | tail -n 1)" in '
         f'"") echo "cannot find the disk of {directory}" ;; '
+        f'nfs*|fuse.nfs*) echo "{directory} is on a NAS, which a drill never fills" ;; '
         f'overlay*|*" /"?*) echo "{directory} is on a disk of its host, which would be filled as well" ;; esac'
     )
 

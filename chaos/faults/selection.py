@@ -33,7 +33,7 @@ class RoleSnapshot:
     `managed` machines. By the design of the target, the site needs each of the `vital_hosts`.
 
     `caches` are the machines with a page cache. Then one of them is among the `holders`, with the VIP, and `announcer`
-    announces MetalLB's own address.
+    announces MetalLB's own address. With `has_nas`, the site's files do not pass through the file server.
     """
 
     machines: tuple[Machine, ...]
@@ -47,6 +47,7 @@ class RoleSnapshot:
     managed: tuple[Machine, ...] = ()
     vital_hosts: tuple[str, ...] = ()
     caches: tuple[Machine, ...] = ()
+    has_nas: bool = False
 
     def placed(self, environment: Environment, placement: Placement) -> "RoleSnapshot":
         """With the hosts of `placement`; those with managed machines come last, because their loss moves these."""

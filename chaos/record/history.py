@@ -29,12 +29,14 @@ OWNERS = "owners/"  # and an address that moves; the state names the machines th
 FROM_A_CDN = "a cache in front of the site answered"  # part of a probe's error
 NOT_MOUNTED = "the volume is not mounted here"  # error of the file probes on a node without a replica
 UPDATE = "update"  # the type of the writes that overwrite one post; their names are their numbers
+ORDER = "order"  # the type of the writes of shoppers
+SCARCE, SCARCE_STOCK = "scarce-", 2  # starts the names of orders for a product of which the shop has so many
 FILE = "history.jsonl"  # written by the drill; the recording processes write files next to it
 LOGS = "logs.txt"  # what the target logged while a rule was broken
 Kind = TypeVar("Kind")
 # The id of a probed service, such as `vip`; `certificate.names` has its readable name. Older records call it `layer`.
 ServiceId = Annotated[str, Field(validation_alias=AliasChoices("service", "layer"))]
-# What a writer writes: `row`, `post`, `upload` or `update`. Older records call it `sort`.
+# What a writer writes: `row`, `post`, `upload`, `update` or `order`. Older records call it `sort`.
 ItemType = Annotated[str, Field(validation_alias=AliasChoices("item_type", "sort"))]
 FaultEventStep = Literal["inject", "injected", "heal", "healed"]
 
@@ -91,7 +93,8 @@ class ProbeResult(Event):
 class WriteResult(Event):
     """One write: its name, its content's digest, and whether it was acknowledged.
 
-    `machine` is the SQL node, for a row that was not sent to the database's usual address.
+    `machine` is the SQL node, for a row that was not sent to the database's usual address. For an order, it
+    is the shopper.
     """
 
     kind: Literal["write"] = "write"

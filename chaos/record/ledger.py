@@ -1,13 +1,15 @@
-"""Finds and deletes what a drill has written: rows, posts and uploaded files with the drill's prefix."""
+"""Finds and deletes what a drill has written: rows, posts, uploaded files and orders with the drill's prefix."""
 
 import re
 import shlex
 from concurrent.futures import ThreadPoolExecutor
 
 from chaos.record.history import StoredItem
+from chaos.record.shop import Shop
 from environments.model import Environment
 from environments.roles import Role
 from provisioning.actions.sql_node import quote_sql
+from provisioning.nas.jobs import on_files
 from provisioning.session import Session
 
 PREFIX = "haproof-drill-"
@@ -26,6 +28,7 @@ class DrillData:
         self.table = f"{TABLE_PREFIX}{token}"
         self.prefix = f"{PREFIX}{token}-"
         self._session, self._database = session, session.database
+        self.shop = Shop(session, self.prefix)
 
     def create_table(self) -> None:
         """Create an empty table with the server's default engine, as a plugin would; raises ActionFailed.
@@ -55,10 +58,13 @@ class DrillData:
                 for item_type, name, digest in rows
             ),
             *uploads.result(),
+            *(self.shop.read() if self._session.environment.wordpress.test_shop else ()),
         ]
 
     def delete(self) -> None:
         """Delete all of it; raises ActionFailed."""
+        if self._session.environment.wordpress.test_shop:
+            self.shop.delete()
         drop = f"DROP TABLE IF EXISTS `{self._database.site.database}`.{self.table}"
         _delete_marked(self._session, self.prefix, RANDOM_NAME, drop)
 
@@ -77,6 +83,8 @@ def list_uploads(session: Session, prefix: str) -> list[StoredItem]:
 
 def delete_leftovers(session: Session) -> None:
     """Delete the data of drills that were killed; raises ActionFailed."""
+    if session.environment.wordpress.test_shop:
+        Shop(session, PREFIX, RUN).delete()
     database = session.database
     schema = database.site.database
     tables = (
@@ -124,4 +132,5 @@ def _delete_marked(session: Session, prefix: str, rest: str, then: str) -> list[
 def _find(environment: Environment, names: str, then: str) -> str:
     """The command that runs `then` on uploads with these names; without uploads the folder does not exist."""
     folder = shlex.quote(f"{environment.nfs.export}/wp-content/uploads")
-    return f"test ! -d {folder} || find {folder} -name {shlex.quote(names)} {then}"
+    # A NAS may have folders of its own there, such as Synology's @eaDir.
+    return on_files(f"test ! -d {folder} || find {folder} ! -path '*/@eaDir/*' -name {shlex.quote(names)} {then}")

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from chaos.faults.selection import RoleSnapshot
+from chaos.nas import NFS_PORT as NFS_PORT  # noqa: PLC0414 - its former place
 from chaos.record.browser import list_files
 from chaos.record.history import NOT_MOUNTED
 from chaos.record.ledger import DrillData
@@ -43,11 +44,12 @@ from provisioning.actions.site import LABELS, VOLUME
 from provisioning.actions.sql_node import PORT as SQL_PORT
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.clients.ssh import Shell
+from provisioning.nas.jobs import AS_SITE
 
 # A small PHP file: a complete page takes 60 ms of processor time, too much for 20 probes a second. But the small file
 # needs no database, so whole pages are requested as well, once a second.
 PATH, FRONT_PAGE = "/wp-includes/version.php", "/"
-API_PORT, NFS_PORT = 6443, 2049
+API_PORT = 6443
 PAGE_INTERVAL_S, PAGE_TIMEOUT_S = 1.0, PAGE_RESPONSE_MAX_S
 LONG_TIMEOUT_INTERVAL_S, LONG_TIMEOUT_S = 0.5, 20.0
 INTERVAL_S, SLOW_INTERVAL_S = 0.05, 0.2  # the second for probes that start programs or write
@@ -140,7 +142,7 @@ def plan_probes(
         *_long_timeout_probes(environment),
         *_api_probes(environment, cluster),
         *_database_probes(environment, target.ndb),
-        TcpProbe(service="nfs", host=_list_addresses(environment, Role.NFS)[0], port=NFS_PORT),
+        TcpProbe(service="nfs", host=str(environment.nfs_address), port=NFS_PORT),
         *(create_replica_probe(environment, shell, worker) for worker in serving),
         *(_file_and_dns_probes(environment, shell, cluster, untouched[0]) if untouched else ()),
     )
@@ -332,9 +334,12 @@ def _file_and_dns_probes(
     environment: Environment, shell: Shell, cluster: Cluster, worker: Machine
 ) -> tuple[SshProbe, ...]:
     dns_service = cluster.core.read_namespaced_service("kube-dns", "kube-system", _request_timeout=REQUEST_TIMEOUT_S)
+    user = f"{AS_SITE} " if environment.nfs.server else ""  # a NAS squashes root
     scripts = {
         "nfs/read": FILES.format(mounts=VOLUME_MOUNTS, check=READ, otherwise="", end="true"),
-        "nfs/write": FILES.format(mounts=VOLUME_MOUNTS, check=WRITE, otherwise="", end="enter && rm -f $own"),
+        "nfs/write": FILES.format(
+            mounts=VOLUME_MOUNTS, check=user + WRITE, otherwise="", end=f"enter && {user}rm -f $own"
+        ),
         "dns": NAMES.format(server=dns_service.spec.cluster_ip, otherwise="", end="true"),
     }
     return tuple(

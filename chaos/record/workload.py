@@ -22,6 +22,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 from chaos.record.editor_ports import use_editor_ports
 from chaos.record.history import EventWriter, WriteResult
 from chaos.record.recorder import run_recorder
+from chaos.record.shoppers import SHOPPERS, Shoppers
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
 from provisioning.clients.wordpress import WordPressClient, png
@@ -168,6 +169,7 @@ class WritePlan(BaseModel):
     writers: Annotated[tuple[AnyWriter, ...], Field(min_length=1)]
     updates: Updates | None = None
     at_sql_nodes: tuple[RowWriter, ...] = ()
+    shoppers: Shoppers | None = None
 
 
 def write_item(writer: AnyWriter, intended_s: float) -> WriteResult:
@@ -233,6 +235,8 @@ def main() -> int:
                 writer.set_login(plan.editor)
         updates = (plan.updates.write, plan.updates.read) if plan.updates else ()
         tasks = [partial(task, plan.editor.find_last_client, event_writer.record) for task in updates]
+        if plan.shoppers:
+            tasks += [partial(plan.shoppers.shop, number, event_writer.record) for number in range(SHOPPERS)]
         writers = (*plan.writers, *plan.at_sql_nodes)
         _run_together([partial(run_writers, writers, event_writer.record), *tasks], stop)
 

@@ -2,9 +2,9 @@
 
 import logging
 from ipaddress import IPv4Address, IPv4Network
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import Field, field_validator
+from pydantic import Field, field_validator, model_validator
 
 from environments.sections.base import Section
 from environments.sections.downloads import AptSource
@@ -45,18 +45,38 @@ class Ndb(Section):
 
 
 class Nfs(Section):
-    """The export of the file server, for the Kubernetes nodes and `clients`."""
+    """The site's files: an export of the file server, or with `server` a folder on a NAS."""
 
-    export: Annotated[str, Field(pattern=r"^(/[\w.-]+)+$", description="exported directory")]
+    export: Annotated[str, Field(pattern=r"^(/[\w.-]+)+$", description="their directory on the file server")]
+    server: Annotated[
+        IPv4Address | None,
+        Field(
+            description="address of a NAS or another NFS service, which the replicas then mount. A change moves the "
+            "site's files (docs/nas.md)",
+            examples=["172.31.0.5"],
+        ),
+    ] = None
+    path: Annotated[
+        str | None,
+        Field(
+            pattern=r"^(/|(/[\w@+-][\w.@+-]*)+)$",
+            description="export of that server, in which haproof creates a folder of its own",
+            examples=["/mnt/tank/web"],
+        ),
+    ] = None
+    version: Annotated[Literal["3", "4.1"], Field(description="version of NFS for that server", examples=["4.1"])] = "3"
     clients: Annotated[
         tuple[IPv4Network, ...],
-        Field(description="more clients besides the Kubernetes nodes", examples=[["172.31.0.9/32"]]),
+        Field(
+            description="more clients besides the Kubernetes nodes; on a NAS, those that its export may have",
+            examples=[["172.31.0.9/32"]],
+        ),
     ] = ()
     root_squash: Annotated[
         bool,
         Field(
-            description="whether the server treats root of a client as the user `nobody`; set `false` for the official "
-            "image of WordPress, which copies its files as root"
+            description="whether the file server treats root of a client as the user `nobody`; set `false` for the "
+            "official image of WordPress, which copies its files as root"
         ),
     ] = True
 
@@ -70,3 +90,14 @@ class Nfs(Section):
             )
             return [value]
         return value
+
+    @field_validator("path", mode="before")
+    @classmethod
+    def _has_no_final_slash(cls, value: Any) -> Any:
+        return (value.rstrip("/") or value[:1]) if isinstance(value, str) else value
+
+    @model_validator(mode="after")
+    def _names_a_whole_export(self) -> Self:
+        if (self.server is None) is not (self.path is None):
+            raise ValueError("expected both server and path, or neither")
+        return self

@@ -36,6 +36,14 @@ class WordPress(Section):
             examples=[False],
         ),
     ] = True
+    test_shop: Annotated[
+        bool,
+        Field(
+            description="whether drills place orders in WooCommerce. Orders send e-mail and use up invoice numbers, so "
+            "never set this for a real shop",
+            examples=[True],
+        ),
+    ] = False
     title: Annotated[str, Field(min_length=1, description="title of the site")]
     admin_user: Annotated[str, Field(pattern=r"^[A-Za-z0-9_.@-]{1,60}$", description="login name of the administrator")]
     admin_email: Annotated[Email, Field(description="the administrator's e-mail address")]

@@ -18,6 +18,8 @@ STOP_TIMEOUT_S = 5.0
 class Child:
     """A process that is kept running; it inherits `descriptors`, and `prepare` runs before each start.
 
+    `adopt` gets its process id after each start.
+
     `realtime` gives it real-time priority where that is permitted. It is for processes that emulate a remote computer:
     load on this computer must not slow them down. A nice value is not enough: beside eleven busy guests on two
     processors, a process waits 95 ms for a processor at nice 0, and still 6 ms at nice -10 (Linux 6.18).
@@ -28,6 +30,7 @@ class Child:
     descriptors: Sequence[int] = ()
     prepare: Callable[[], None] = lambda: None
     realtime: bool = False
+    adopt: Callable[[int], None] = field(default=lambda _: None, kw_only=True)
     _stopping: threading.Event = field(default_factory=threading.Event)
     _process: subprocess.Popen[bytes] | None = None
     _thread: threading.Thread | None = None
@@ -38,12 +41,12 @@ class Child:
         self._thread = threading.Thread(target=self._restart_on_exit, name=self.name, daemon=True)
         self._thread.start()
 
-    def stop(self) -> None:
-        """Stop it: SIGTERM, and SIGKILL after STOP_TIMEOUT_S."""
+    def stop(self, kill: Callable[[], None] | None = None) -> None:
+        """Stop it: with `kill`, or else SIGTERM; and with SIGKILL after STOP_TIMEOUT_S."""
         self._stopping.set()
         if self._process is None or self._thread is None:
             return
-        self._process.terminate()
+        (kill or self._process.terminate)()
         try:
             self._process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
@@ -60,6 +63,7 @@ class Child:
             pass_fds=self.descriptors,
             start_new_session=True,  # Ctrl-C goes to the daemon, which stops its children in order
         )
+        self.adopt(process.pid)
         if self.realtime:
             with suppress(PermissionError, ProcessLookupError):
                 lowest = os.sched_param(os.sched_get_priority_min(os.SCHED_RR))

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from common.poll import DeadlineExceeded
 from lab.paths import Paths
 from lab.pve.driver import DriverError
 from lab.pve.errors import PveError
@@ -32,7 +33,7 @@ def serve(paths: Paths, operations: Mapping[str, Callable[..., object]]) -> Iter
             name, *arguments = json.loads(self.rfile.readline())
             try:
                 response = {"result": operations[name](*arguments)}
-            except (PveError, DriverError, OSError) as error:
+            except (PveError, DriverError, OSError, DeadlineExceeded) as error:
                 response = {"error": str(error)}
             self.wfile.write(json.dumps(response).encode() + b"\n")
 

@@ -70,22 +70,24 @@ def _add_bridge(links: IPRoute, name: str, **attributes: str) -> int:
 
 
 def create_visitors_namespace() -> int:
-    """Create a network namespace that is connected to `internet` only; it exists while the returned descriptor is open.
+    """Create a network namespace that is connected to `internet` only; see `create_namespace`."""
+    return create_namespace("visitors", "internet", edge.VISITORS_ADDRESS)
 
-    Call it before starting threads.
-    """
-    original = os.open("/proc/self/ns/net", os.O_RDONLY)
+
+def create_namespace(link: str, bridge: str, address: str) -> int:
+    """Create a network namespace with an address on `bridge`; it exists while the returned descriptor is open."""
+    original = os.open(namespace.OWN_NETWORK, os.O_RDONLY)
     namespace.enter_new_network()
-    created = os.open("/proc/self/ns/net", os.O_RDONLY)
+    created = os.open(namespace.OWN_NETWORK, os.O_RDONLY)
     namespace.join_network(original)
     with IPRoute() as links:
-        links.link("add", ifname="visitors", kind="veth", peer={"ifname": "eth0", "net_ns_fd": created})
-        index = links.link_lookup(ifname="visitors")[0]
-        links.link("set", index=index, master=links.link_lookup(ifname="internet")[0], state="up")
+        links.link("add", ifname=link, kind="veth", peer={"ifname": "eth0", "net_ns_fd": created})
+        index = links.link_lookup(ifname=link)[0]
+        links.link("set", index=index, master=links.link_lookup(ifname=bridge)[0], state="up")
     namespace.join_network(created)
     with IPRoute() as links:
         index = links.link_lookup(ifname="eth0")[0]
-        links.addr("add", index=index, address=edge.VISITORS_ADDRESS, prefixlen=24)
+        links.addr("add", index=index, address=address, prefixlen=24)
         for name in ("lo", "eth0"):
             links.link("set", index=links.link_lookup(ifname=name)[0], state="up")
     namespace.join_network(original)

@@ -20,7 +20,7 @@ import structlog
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from common.poll import poll
+from common.poll import DeadlineExceeded, poll
 from lab import backups, edge, smtp, wordpress_org
 from lab.api import redfish
 from lab.api.app import create_app
@@ -36,6 +36,7 @@ from lab.edge import imap
 from lab.guests.driver import GuestDriver
 from lab.mirror import choice, store
 from lab.mirror.recipes.images import registry_config
+from lab.nas import Nas
 from lab.paths import Paths
 from lab.pve import by_hand, role
 from lab.pve.cluster import Cluster
@@ -258,8 +259,14 @@ class Supervisor:
                 cleanup.callback(child.stop)
             poll("lxcfs", (lxcfs / "proc/meminfo").exists, timeout_s=10, interval_s=0.05)
             driver = GuestDriver(paths, lxcfs, paths.state / "edge" / certificates.CA_NAME)
+            nas = Nas(paths)
+            cleanup.callback(nas.switch, on=False)  # after its clients, which would wait for it
+            try:
+                nas.switch(on=True)
+            except (OSError, DeadlineExceeded) as error:  # the cache may have lost its system; `provide` repairs that
+                self._log.error("the NAS did not start", cause=str(error))
             cleanup.callback(self._end_guests, driver)
-            self._run_api(driver)
+            self._run_api(driver, nas)
 
     def _prepare_mail(self) -> imap.ImapServer:
         """Configure the IMAP server, with the edge's certificate; this creates the edge's CA if there is none."""
@@ -269,7 +276,7 @@ class Supervisor:
         mail.prepare(edge.ADDRESS, imap.PORT, (state / "imap-password").read_text().strip(), certificate, key)
         return mail
 
-    def _run_api(self, driver: GuestDriver) -> None:
+    def _run_api(self, driver: GuestDriver, nas: Nas) -> None:
         """Serve the API and start the guests with `onboot`; returns when the daemon must stop."""
         hypervisor = EmulatedHypervisor(self._paths, cast(Driver, driver))
         cluster = Cluster(hypervisor)
@@ -278,7 +285,7 @@ class Supervisor:
         try:
             cluster.wiring.rewire(lambda: None)
             outcome = cluster.autostart()
-            with control.serve(self._paths, by_hand.list_operations(cluster)):
+            with control.serve(self._paths, by_hand.list_operations(cluster, nas)):
                 # Not earlier: a run that waits for this file could start the same machines as autostart.
                 (self._paths.run / "ready").touch()
                 self._log.info("up", folder=str(self._folder), autostarted=outcome)

@@ -53,6 +53,7 @@ def prune(
     """
     # Help must not wait for these imports.
     from lab.mirror.content import MINORS, SOURCES, URL, recipes  # noqa: PLC0415
+    from lab.mirror.recipes.nas import NasSystem  # noqa: PLC0415
     from lab.mirror.recipes.virtual import VirtualTemplate  # noqa: PLC0415
     from lab.mirror.recipes.virtual_13 import VirtualTemplate13  # noqa: PLC0415
 
@@ -60,7 +61,7 @@ def prune(
     try:
         current = [recipe for source in SOURCES for recipe in recipes(source)]
         current += [recipe for minor in MINORS for recipe in recipes(kubernetes=minor)]
-        current += [VirtualTemplate(URL), VirtualTemplate13(URL)]
+        current += [VirtualTemplate(URL), VirtualTemplate13(URL), NasSystem()]
         keep = set() if everything else {key(recipe) for recipe in current}
         for entry in builds(paths).prune(keep):
             typer.echo(f"removed {_format_entry(entry)}")

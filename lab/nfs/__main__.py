@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import fusepy
 
 from .binding import MountedFileSystem
+from .permissions import maps_users
 from .protocol import ENCODING, MOUNT, MOUNT_VERSION, NFS, NFS_PORT, NFS_VERSION, Server, root_handle
 from .rpc import Caller, Client, RpcRejected, ServerUnreachable, ports
 
@@ -73,8 +74,9 @@ def serve(host: str, path: str, target: str, options: Options, tell: int) -> Non
     """Mount the export and serve it until it is unmounted; an error is written to the pipe `tell`."""
     try:
         server = connect(host, path, options)
+        asks_access = maps_users(server)
         fusepy.FUSE(
-            MountedFileSystem(server, sync=options.sync),
+            MountedFileSystem(server, sync=options.sync, asks_access=asks_access),
             os.fsencode(target).decode(ENCODING),
             raw_fi=True,
             encoding=ENCODING,
@@ -82,7 +84,7 @@ def serve(host: str, path: str, target: str, options: Options, tell: int) -> Non
             fsname=f"{host}:{path}",
             subtype="nfs",
             allow_other=True,
-            default_permissions=True,
+            default_permissions=not asks_access,
             use_ino=True,
             nonempty=True,
             big_writes=True,

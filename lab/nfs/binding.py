@@ -13,7 +13,7 @@ from .queries import SharedQueries
 UNUSED = ("opendir", "releasedir", "fsyncdir")
 # Each write has reached the server's disk. The kernel stops sending an operation that a file system does not have.
 UNUSED_WITH_SYNC = ("flush", "fsync")
-READING = frozenset({"getattr", "open", "read", "readdir", "readlink", "release", "statfs"})
+READING = frozenset({"access", "getattr", "open", "read", "readdir", "readlink", "release", "statfs"})
 
 
 class _ThreadState(threading.local):
@@ -33,8 +33,8 @@ class _ThreadState(threading.local):
 class MountedFileSystem(FileSystem):
     """A `FileSystem` without the operations that have nothing to do, and without repeated questions."""
 
-    def __init__(self, server: Server, *, sync: bool = False) -> None:
-        super().__init__(server, sync=sync)
+    def __init__(self, server: Server, *, sync: bool = False, asks_access: bool = False) -> None:
+        super().__init__(server, sync=sync, asks_access=asks_access)
         self._thread_state = _ThreadState()
         self._attributes = SharedQueries[dict[str, int]]()
         for operation in UNUSED + (UNUSED_WITH_SYNC if sync else ()):

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 import fusepy  # Debian's name for the module
 
+from .permissions import require_access
 from .protocol import BLOCK, CHARACTER, ENCODING, FIFO, MODE_OF, SOCKET, Attributes, Changes, Node, Server
 from .rpc import Caller, RpcRejected, ServerUnreachable
 
@@ -22,6 +23,7 @@ KEPT_S = 10.0  # how long a name's handle is cached: no longer than the kernel c
 GROUPS_KEPT_S = 5.0
 CACHED_MAX = 100_000  # files
 PENDING_MAX = 16 << 20  # uncommitted bytes of a file; more trigger a commit
+NEEDED_TO_OPEN = {os.O_RDONLY: os.R_OK, os.O_WRONLY: os.W_OK, os.O_RDWR: os.R_OK | os.W_OK}
 KIND_OF = {stat.S_IFIFO: FIFO, stat.S_IFSOCK: SOCKET, stat.S_IFBLK: BLOCK, stat.S_IFCHR: CHARACTER}
 
 _get_caller = lru_cache(Caller)  # each encodes its credential once
@@ -138,14 +140,16 @@ class KernelCache:
 class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no types
     """The operations of FUSE. Paths are absolute within the mount; every failure is an OSError.
 
-    `sync` is the option of nfs(5): each write waits for the server's disk.
+    `sync` is the option of nfs(5): each write waits for the server's disk. With `asks_access`, the server decides who
+    may open a file; otherwise the kernel has checked the modes.
     """
 
     use_ns = True
     flag_utime_omit_ok = 1
 
-    def __init__(self, server: Server, *, sync: bool = False) -> None:
+    def __init__(self, server: Server, *, sync: bool = False, asks_access: bool = False) -> None:
         self._server = server
+        self._asks_access = asks_access
         self._sync = sync
         self._names = NameCache()
         self._cached = KernelCache()
@@ -243,6 +247,11 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
     def _told(self, node: Node) -> dict[str, int]:
         self._cached.told(node)
         return to_stat(node.attributes)
+
+    def access(self, path: str, amode: int) -> None:
+        """Ask the server; the kernel calls this only if it does not check the modes itself."""
+        caller = self._caller()
+        self._with(path, lambda node: require_access(self._server, node, amode, caller), caller)
 
     def _change(self, path: str, changes: Changes) -> None:
         caller = self._caller()
@@ -362,13 +371,15 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
             self._open[fi.fh] = OpenFile(handle, caller, bypasses_cache)
 
     def open(self, path: str, fi: Any) -> None:
-        """Open a file with its current content (close-to-open); the kernel has checked the permissions.
+        """Open a file with its current content (close-to-open).
 
         FUSE's reply to an open has no file size: when the kernel's size is wrong, its cache is bypassed.
         """
         caller = self._caller()
 
         def opened(node: Node) -> None:
+            if self._asks_access:
+                require_access(self._server, node, NEEDED_TO_OPEN[fi.flags & os.O_ACCMODE], caller)
             sized, same = self._cached.opened(node.handle, self._server.attributes(node.handle, caller))
             fi.keep_cache, fi.direct_io = int(sized and same), int(not sized)
             self._opened(node.handle, caller, fi, bypasses_cache=not sized)

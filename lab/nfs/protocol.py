@@ -17,6 +17,7 @@ NFS, NFS_VERSION = 100003, 3
     GETATTR, SETATTR, LOOKUP, ACCESS, READLINK, READ, WRITE, CREATE, MKDIR, SYMLINK, MKNOD,
     REMOVE, RMDIR, RENAME, LINK, READDIR, READDIRPLUS, FSSTAT, FSINFO, PATHCONF, COMMIT,
 ) = range(1, 22)  # fmt: skip
+MAY_READ, MAY_LOOK_UP, MAY_MODIFY, MAY_EXECUTE = 0x01, 0x02, 0x04, 0x20  # bits of ACCESS
 UNSTABLE, FILE_SYNC = 0, 2
 UNCHECKED, EXCLUSIVE = 0, 2
 REGULAR, DIRECTORY, BLOCK, CHARACTER, LINK_TYPE, SOCKET, FIFO = range(1, 8)
@@ -170,6 +171,12 @@ class Server:
     def change(self, handle: bytes, changes: Changes, caller: Caller) -> None:
         """Set a file's attributes."""
         self._call(SETATTR, Writer().opaque(handle).fixed(changes.encode()).uint(0).bytes(), caller)
+
+    def access(self, handle: bytes, wanted: int, caller: Caller) -> int:
+        """Those of the `wanted` bits that the server grants."""
+        reply = self._call(ACCESS, Writer().opaque(handle).uint(wanted).bytes(), caller)
+        optional_attributes(reply)
+        return reply.uint()
 
     def lookup(self, parent: bytes, name: str, caller: Caller) -> Node:
         """The file of that name in a directory."""

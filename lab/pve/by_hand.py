@@ -4,6 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 from common.poll import DeadlineExceeded, poll
+from lab.nas import Nas
 from lab.pve.cluster import BOOT_S, Cluster
 from lab.pve.errors import PveError
 from lab.pve.hosts import Host
@@ -13,10 +14,16 @@ from lab.pve.inventory import VmRecord
 HA_MIGRATION_TIMEOUT_S = 180.0  # an LRM may wait two minutes for its lock
 
 
-def list_operations(cluster: Cluster) -> dict[str, Callable[..., object]]:
+def list_operations(cluster: Cluster, nas: Nas | None = None) -> dict[str, Callable[..., object]]:
     """The operations of `lab.daemon.control` by name."""
-    functions = (list_hosts, switch_power, switch_nas, migrate)
-    return {"resize": cluster.resize, **{function.__name__: partial(function, cluster) for function in functions}}
+    operations: dict[str, Callable[..., object]] = {
+        "resize": cluster.resize,
+        "switch_nas": partial(switch_nas, cluster, nas=nas),
+        **{function.__name__: partial(function, cluster) for function in (list_hosts, switch_power, migrate)},
+    }
+    if nas:
+        operations.update(provide_nas=nas.provide, snapshot_nas=nas.take_snapshot, roll_back_nas=nas.roll_back)
+    return operations
 
 
 def list_hosts(cluster: Cluster) -> list[dict[str, object]]:
@@ -40,9 +47,12 @@ def switch_power(cluster: Cluster, name: str, on: bool) -> str:
     return f"{name} boots; that takes {BOOT_S:.0f} s" if host.power == "booting" else f"{name} is {host.power}"
 
 
-def switch_nas(cluster: Cluster, on: bool) -> str:
-    """Take the NAS away, or bring it back; returns what to tell the person."""
-    _check_cluster(cluster)
+def switch_nas(cluster: Cluster, on: bool, nas: Nas | None = None) -> str:
+    """Take the NAS away with its disks and its exports, or bring it back; returns what to tell the person."""
+    if nas and nas.exists:
+        nas.switch(on)
+    else:
+        _check_cluster(cluster)
     cluster.switch_nas(on)
     return f"the NAS is {'on' if on else 'off'}"
 

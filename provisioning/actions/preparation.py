@@ -183,6 +183,15 @@ class NodesPrepared:
         present = parse_disks(self.survey.config(machine.vmid)) if machine.disks_gib else {}
         return {directory: key for directory, key in present.items() if directory in machine.disks_gib}
 
+    def _describe_files(self) -> dict[str, bool]:
+        """The fields of NfsJob that depend on where the site's files are now."""
+        self.survey.read()
+        serves = self.survey.serves_files
+        return {
+            "serves": serves,
+            "mounts": bool(self.environment.nfs.server or self.survey.recorded("files") or not serves),
+        }
+
     def _run(self, machines: Sequence[Machine], *, apply: bool) -> PreparationResult:
         former = self.survey.former_sql_addresses() if self.keeps_former_addresses else ()
         leaving = self.survey.removed_addresses()
@@ -196,7 +205,7 @@ class NodesPrepared:
             ndb=self._ndb,
             helm=self._helm,
             tunnel=self._sources.get("cloudflared"),
-            nfs=nfs_job(self.environment, leaving),
+            nfs=nfs_job(self.environment, leaving).model_copy(update=self._describe_files()),
             virtual_addresses=virtual_address_jobs(self.environment, leaving, former),
             page_cache=create_page_cache_job(self.environment, leaving),
         )

@@ -23,6 +23,8 @@ def format_restart(environment: Environment, machine: Machine, reasons: Sequence
     effect, seconds = spec.restart_effect, spec.restart_outage_s
     if seconds and len(environment.with_role(machine.role)) > 1:
         return f"{step}; another {spec.label} serves"
+    if machine.role is Role.NFS and environment.nfs.server:
+        return f"{step}; the site stays up"
     if machine in environment.cache_machines:
         effect = "no site"
     if machine.role is Role.NDB_DATA and environment.ndb.replicas == 1:

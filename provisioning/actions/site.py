@@ -26,6 +26,7 @@ from provisioning.actions.site_files import (
 from provisioning.actions.sql_node import PORT, Database
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
+from provisioning.nas.place import Place
 from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, read_code
 from provisioning.php import extra_configuration as extra_configuration  # noqa: PLC0414 - its former place
 
@@ -37,11 +38,7 @@ SELECTOR = ",".join(f"{key}={value}" for key, value in LABELS.items())
 # The first replica pulls the image and copies WordPress to the file server, which syncs its disk several times for each
 # of about 3000 files. On a hard disk that can take ten minutes.
 READY_TIMEOUT_S, INSTALLED_TIMEOUT_S = 1200, 120
-# `sync`: without it, Linux reports a full disk of the file server only when a file is closed. PHP ignores errors of a
-# close, so WordPress would confirm uploads that are lost.
-# `lookupcache=positive`: without it, a replica that has looked for a file in vain does not see it for up to a minute
-# after another replica has created it. During updates it would ignore maintenance mode, and then miss the new plugin.
-MOUNT_OPTIONS = ("hard", "nfsvers=3", "sync", "lookupcache=positive")
+MOUNT_OPTIONS = Place("", "").mount_options  # for the file server
 # A page that needs PHP and the shared files, but no database: replicas stay Ready while the database is down.
 PROBE_PATH = "/wp-includes/version.php"
 PROBE = {"httpGet": {"path": PROBE_PATH, "port": 80}, "timeoutSeconds": 5}
@@ -93,11 +90,14 @@ def create_secret(environment: Environment) -> dict[str, Any]:
     }
 
 
-def create_manifests(environment: Environment, secret_version: str) -> list[dict[str, Any]]:
-    """The baseline design's Service, PV, PVC and Deployment."""
-    site = environment.wordpress
-    server = environment.with_role(Role.NFS)[0]
-    worker = environment.with_role(Role.WORKER)[0]
+def create_manifests(
+    environment: Environment, secret_version: str, place: Place | None = None, name_servers: Sequence[str] = ()
+) -> list[dict[str, Any]]:
+    """The baseline design's Service, PV, PVC and Deployment.
+
+    Without a `place`, the files are on the file server. Replicas ask `name_servers` when CoreDNS does not respond.
+    """
+    site, place = environment.wordpress, place or Place.of_file_server(environment)
     variables = {
         "WORDPRESS_DB_HOST": f"{environment.sql_address}:{PORT}",
         "WORDPRESS_DB_NAME": site.database,
@@ -155,7 +155,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
         "nodeTaintsPolicy": "Honor",
     }
     # Pods read the Secret and mount the volume only when they start: these values replace them after a change.
-    annotations = {"haproof/secret": secret_version, "haproof/mount-options": ",".join(MOUNT_OPTIONS)}
+    annotations = {"haproof/secret": secret_version, "haproof/mount-options": ",".join(place.mount_options)}
     return [
         {
             "apiVersion": "v1",
@@ -182,11 +182,8 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
                 "capacity": {"storage": "1Gi"},
                 "accessModes": ["ReadWriteMany"],
                 "persistentVolumeReclaimPolicy": "Retain",
-                "mountOptions": list(MOUNT_OPTIONS),
-                "nfs": {
-                    "server": str(environment.address_from(worker, server)),
-                    "path": environment.nfs.export,
-                },
+                "mountOptions": list(place.mount_options),
+                "nfs": {"server": place.server, "path": place.path},
             },
         },
         {
@@ -219,7 +216,7 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
                         "automountServiceAccountToken": False,
                         "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}, **connections},
                         "topologySpreadConstraints": [spread],
-                        "dnsConfig": RESOLVER,
+                        "dnsConfig": {**RESOLVER, **({"nameservers": list(name_servers)} if name_servers else {})},
                         "containers": [container],
                         "volumes": volumes,
                     },
@@ -229,25 +226,55 @@ def create_manifests(environment: Environment, secret_version: str) -> list[dict
     ]
 
 
+def call_if_there(call: Callable[..., Any], *arguments: object) -> Any:
+    """The result of a call of the API; None if its object does not exist. Raises ApiException."""
+    try:
+        return call(*arguments, _request_timeout=REQUEST_TIMEOUT_S)
+    except ApiException as error:
+        if error.status != requests.codes.not_found:
+            raise
+        return None
+
+
+def read_place(cluster: Cluster) -> Place | None:
+    """What the site's volume mounts; None if there is no such volume. Raises ApiException."""
+    volume = call_if_there(cluster.core.read_persistent_volume, VOLUME)
+    if not (volume and volume.spec.nfs):
+        return None
+    versions = re.findall(r"vers=([\d.]+)", ",".join(volume.spec.mount_options or ()))
+    return Place(volume.spec.nfs.server, volume.spec.nfs.path, *versions[-1:])
+
+
 @dataclass(frozen=True)
 class SiteDeclared:
-    """Applies the Secret, the ConfigMap, the Service, the volume and the Deployment."""
+    """Applies the Secret, the ConfigMap, the Service, the volume and the Deployment.
+
+    The volume stays where `provisioning.nas.move` has put it. `find_name_server` returns that of the workers; without
+    one, the replicas keep theirs.
+    """
 
     cluster: Cluster
     name: str = "site declared"
+    find_name_server: Callable[[], str] = lambda: ""
+
+    def _list_name_servers(self) -> Sequence[str]:
+        if server := self.find_name_server():
+            return [server]
+        deployment = call_if_there(self.cluster.apps.read_namespaced_deployment, NAME, NAMESPACE)
+        resolver = deployment and deployment.spec.template.spec.dns_config
+        return (resolver and resolver.nameservers) or ()
 
     def _version(self) -> str:
         """A digest that identifies the Secret's version on the cluster; empty if there is none."""
-        try:
-            stored = self.cluster.core.read_namespaced_secret(SECRET, NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S)
-        except ApiException as error:
-            if error.status != requests.codes.not_found:
-                raise
+        if not (stored := call_if_there(self.cluster.core.read_namespaced_secret, SECRET, NAMESPACE)):
             return ""
         return hashlib.sha256(f"{stored.metadata.uid} {stored.metadata.resource_version}".encode()).hexdigest()[:16]
 
     def _documents(self) -> list[dict[str, Any]]:
-        return [create_config_map(NAMESPACE), *create_manifests(self.cluster.environment, self._version())]
+        environment, place = self.cluster.environment, read_place(self.cluster)
+        place = place and place.follow(environment)
+        manifests = create_manifests(environment, self._version(), place, self._list_name_servers())
+        return [create_config_map(NAMESPACE), *manifests]
 
     def pending(self) -> Sequence[str]:
         """A line for each object that differs."""

@@ -24,7 +24,7 @@ from provisioning.backup import content
 from provisioning.backup.content import CACHE, CONTENT, ContentWalk
 from provisioning.backup.inventory import Inventory
 from provisioning.backup.omissions import list_files_beside, list_missing_parts
-from provisioning.backup.settings import create_exclusive_script
+from provisioning.backup.settings import create_file_job
 from provisioning.clients.ssh import Shell
 from provisioning.dumps.findings import Findings
 from provisioning.dumps.ndb import CHARACTER_SIZES, KEY_SIZE_MAX, ROW_SIZE_MAX, TEXT_BYTES
@@ -94,9 +94,8 @@ class ExistingSite:
     def copy_files(self, shell: Shell, machine: Machine, folder: str) -> str:
         """Copy `wp-content`; the image adds WordPress itself. Raises ActionFailed."""
         site = f"{folder}/site"
-        script = create_exclusive_script(
-            f"rm -rf {folder} && mkdir -p {site} && tar -C {site} -xf - && chown -R {OWNER}:{OWNER} {site}"
-        )
+        own = f"test $(id -u) != 0 || chown -R {OWNER}:{OWNER} {site}"  # on a NAS, their owner has written them
+        script = create_file_job(f"rm -rf {folder} && mkdir -p {site} && tar -C {site} -xf - && {{ {own}; }}")
         archive = (sys.executable, "-m", content.__name__, str(self.folder), str(self.dump))
         shell.pipe(archive, machine, script, timeout_s=COPY_TIMEOUT_S)
         return site

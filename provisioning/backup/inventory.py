@@ -10,6 +10,7 @@ from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database
 from provisioning.clients.ssh import Shell
 from provisioning.dumps.tokens import quote_name
+from provisioning.nas.jobs import on_files
 
 COUNT_TIMEOUT_S = 3600
 TABLES_MAX = 5  # in a message
@@ -32,7 +33,7 @@ class Inventory:
         """Raise ActionFailed unless `folder` on the machine has the planned files and bytes."""
         total = """awk '{ bytes += $1 } END { printf "%.0f %.0f", NR, bytes }'"""
         script = rf"find {shlex.quote(folder)} -type f -printf '%s\n' | {total}"
-        files, size_bytes = map(int, shell.check(machine, script, timeout_s=COUNT_TIMEOUT_S).split())
+        files, size_bytes = map(int, shell.check(machine, on_files(script), timeout_s=COUNT_TIMEOUT_S).split())
         if (files, size_bytes) != (self.files, self.size_bytes):
             planned = _describe_files(self.files, self.size_bytes)
             raise ActionFailed(

@@ -19,17 +19,20 @@ from provisioning.action import ActionFailed, Remark
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database, quote_sql
 from provisioning.backup.content import CONTENT
 from provisioning.backup.existing import ExistingSite, read_existing_site
-from provisioning.backup.restore import Run, Snapshot, list_backups, restore_files
+from provisioning.backup.restore import Run, Snapshot, list_backups, measure_backup, restore_files
 from provisioning.backup.settings import (
     DUMP,
     RESTIC,
     create_access_files,
     create_exclusive_script,
+    create_file_job,
     create_ssh_files,
     create_variables,
     write_files,
 )
 from provisioning.clients.ssh import CommandResult, Shell
+from provisioning.nas.folder import require_room
+from provisioning.nas.jobs import on_files
 from provisioning.target.survey import RESTORED, Survey
 
 NEWEST = "newest"
@@ -76,16 +79,18 @@ class BackupSource:
         """Restore the backup with restic on the file server; raises BackupDamaged."""
 
         def run(script: str) -> CommandResult:
-            return shell.run(machine, create_exclusive_script(script), timeout_s=RESTORE_TIMEOUT_S)
+            return shell.run(machine, create_file_job(script), timeout_s=RESTORE_TIMEOUT_S)
 
         write_files(shell, machine, create_access_files(self.backup, self.identity))
         run(f"{RESTIC} unlock")  # the lost target may have been in the middle of a backup
+        if shell.environment.nfs.server:
+            require_room(shell, machine, measure_backup(run, self.snapshot))
         restore_files(run, self.snapshot, folder)
         return f"{folder}{self.snapshot.export}"
 
     def create_dump_command(self, shell: Shell, machine: Machine, folder: str) -> Sequence[str]:
         """The local command that prints the dump, which `copy_files` has restored on the file server."""
-        return shell.command(machine, f"cat {folder}{DUMP}")
+        return shell.command(machine, on_files(f"cat {folder}{DUMP}"))
 
 
 def find_source(environment: Environment, choice: str) -> SiteSource:
@@ -183,6 +188,13 @@ class RestoreRecord:
         contents = self.survey.contents.get(self.server)
         return contents is not None and any(map(contents.first, keys))
 
+    def require_no_files(self) -> None:
+        """Raises ActionFailed if the site's directory has any."""
+        export = self.survey.environment.nfs.export
+        script = f"find {export} -mindepth 1 ! -name lost+found -print -quit 2> /dev/null || true"
+        if file := self.survey.shell.check(self.server, on_files(script)).strip():
+            raise ActionFailed(f"the target has {file}, and nothing is restored over it", machine=self.server.name)
+
     def write(self, *keys: str) -> None:
         """Replace the record; raises ActionFailed."""
         script = f"mkdir -p $(dirname {RESTORED}) && cat > {RESTORED}.new && mv {RESTORED}.new {RESTORED}"
@@ -203,12 +215,7 @@ class RestoreBegun:
 
     def apply(self) -> None:
         """Write the record; raises ActionFailed if the server has files of a site."""
-        server, survey = self.record.server, self.record.survey
-        script = (
-            f"find {survey.environment.nfs.export} -mindepth 1 ! -name lost+found -print -quit 2> /dev/null || true"
-        )
-        if file := survey.shell.check(server, script).strip():
-            raise ActionFailed(f"the target has {file}, and nothing is restored over it", machine=server.name)
+        self.record.require_no_files()
         self.record.write("restoring")
 
 
@@ -238,12 +245,16 @@ class SiteRestored:
         self.database.await_ready()
         if not record.has("replacing"):
             self._require_no_tables()
+            if survey.environment.nfs.server:  # it was not mounted yet when the restore began
+                record.require_no_files()
             record.write("restoring", "replacing")
         folder = f"{export}/{STAGING}"
         # An interrupted restore has left its files. If they were deleted later, both copies would need space.
-        shell.check(server, create_exclusive_script(create_clear_script(export)), timeout_s=RESTORE_TIMEOUT_S)
+        shell.check(server, create_file_job(create_clear_script(export)), timeout_s=RESTORE_TIMEOUT_S)
+        if survey.environment.nfs.server and isinstance(source, ExistingSite) and source.inventory:
+            require_room(shell, server, source.inventory.size_bytes)
         files = source.copy_files(shell, server, folder)
-        shell.check(server, create_exclusive_script(create_move_script(files, export)), timeout_s=RESTORE_TIMEOUT_S)
+        shell.check(server, create_file_job(create_move_script(files, export)), timeout_s=RESTORE_TIMEOUT_S)
         shell.pipe(
             source.create_dump_command(shell, server, folder),
             self.database.machine,
@@ -253,7 +264,7 @@ class SiteRestored:
         if isinstance(source, ExistingSite) and source.inventory:
             source.inventory.check_files(shell, server, f"{export}/{CONTENT}")
             source.inventory.check_rows(self.database)
-        shell.check(server, create_exclusive_script(f"rm -rf {folder}"))
+        shell.check(server, create_file_job(f"rm -rf {folder}"))
         record.write("restored")
 
     def _require_no_tables(self) -> None:
@@ -323,18 +334,25 @@ def create_import_script(database: Database) -> str:
 
 def create_clear_script(export: str) -> str:
     """The script that deletes the content of `export`."""
-    return f"find {export} -mindepth 1 -maxdepth 1 ! -name lost+found -exec rm -rf -- {{}} +"
+    return (
+        f"test $(id -u) = 0 || find {export} -type d ! -perm -u+w -exec chmod u+w -- {{}} +; "
+        f"find {export} -mindepth 1 -maxdepth 1 ! -name lost+found -exec rm -rf -- {{}} +"
+    )
 
 
 def create_move_script(source: str, export: str) -> str:
     """The script that moves the content of `source`, a directory below the STAGING of `export`, to `export`.
 
-    `export` also gets the owner, mode and time of `source`.
+    `export` also gets the time of `source`, and its owner and mode unless it is on a NAS. There, a folder moves only if
+    it is writable.
     """
     return f"""
 set -e
+test $(id -u) = 0 || find {source} -maxdepth 1 -type d ! -perm -u+w -exec chmod u+w -- {{}} +
 find {source} -mindepth 1 -maxdepth 1 ! -name lost+found -exec mv -t {export} -- {{}} +
-chown --reference={source} {export}
-chmod --reference={source} {export}
+if test $(id -u) = 0; then
+    chown --reference={source} {export}
+    chmod --reference={source} {export}
+fi
 touch --reference={source} {export}
 """

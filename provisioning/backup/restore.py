@@ -96,6 +96,14 @@ def find_newest(run: Run, backup: Backup, identity: str, now: datetime) -> Snaps
     return newest
 
 
+def measure_backup(run: Run, snapshot: Snapshot) -> int:
+    """The bytes that its files take after a restore; raises BackupDamaged."""
+    result = run(f"{RESTIC} stats --json --no-lock {snapshot.id}")
+    if result.exit_code:
+        raise BackupDamaged(f"{snapshot} cannot be read: {explain_restic_error(None, result.stderr)}")
+    return int(json.loads(result.stdout.splitlines()[-1])["total_size"])
+
+
 def restore_files(run: Run, snapshot: Snapshot, folder: str = FOLDER) -> None:
     """Restore all files of a backup into `folder`.
 

@@ -5,8 +5,10 @@ import shlex
 from collections.abc import Mapping
 
 from environments.model import Backup, Environment, Machine
+from environments.roles import NAS_UNIT
 from provisioning.actions.sql_node import PORT
 from provisioning.clients.ssh import Shell
+from provisioning.nas.jobs import RUN_ON_FILES, on_files
 from provisioning.nodes.texts import render
 
 FOLDER = "/etc/haproof-backup"
@@ -70,7 +72,7 @@ def create_access_files(backup: Backup, identity: str = "") -> dict[str, str]:
 def create_backup_files(environment: Environment, backup: Backup) -> dict[str, str]:
     """All files of the machine that makes backups, by path. Some contain secrets."""
     site = environment.wordpress
-    database = environment.sql_address
+    database, is_on_nas = environment.sql_address, environment.nfs.server is not None
     password = site.database_password.reveal().replace("\\", "\\\\").replace('"', '\\"')
     account = f'[client]\nhost={database}\nport={PORT}\nuser={site.database_user}\npassword="{password}"\n'
     script = render(
@@ -83,13 +85,15 @@ def create_backup_files(environment: Environment, backup: Backup) -> dict[str, s
         host=environment.identity,
         keep=backup.keep,
         done=DONE,
+        is_on_nas=is_on_nas,
     )
-    units = "/etc/systemd/system"
+    units, of_nas = "/etc/systemd/system", {"nas": NAS_UNIT, "run": RUN_ON_FILES} if is_on_nas else {}
+    service = render("haproof-backup.service.j2", script=f"{FOLDER}/backup", **of_nas)
     return {
         **create_access_files(backup, environment.identity),
         f"{FOLDER}/my.cnf": account,
         f"{FOLDER}/backup": script,
-        f"{units}/{UNIT}.service": render("haproof-backup.service.j2", script=f"{FOLDER}/backup"),
+        f"{units}/{UNIT}.service": service,
         f"{units}/{UNIT}.timer": render("haproof-backup.timer.j2", every=backup.every),
     }
 
@@ -101,6 +105,11 @@ def create_exclusive_script(script: str) -> str:
     the same site at the same time.
     """
     return f"flock {LOCK} sh -c {shlex.quote(script)}"
+
+
+def create_file_job(script: str) -> str:
+    """`create_exclusive_script` for a script that works on the site's files."""
+    return create_exclusive_script(on_files(script))
 
 
 def find_different_files(shell: Shell, machine: Machine, files: Mapping[str, str]) -> list[str]:

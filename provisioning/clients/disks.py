@@ -5,6 +5,9 @@ from dataclasses import dataclass
 
 from environments.model import Environment, Machine
 from provisioning.actions.ndb import DATA_DIRECTORY
+from provisioning.nas.jobs import DEFINE_WITHOUT_NAS
+
+READ_USAGE = "stat -f -c 'disk %i %a %b %d %c %n'"  # and directories
 
 
 @dataclass(frozen=True)
@@ -17,9 +20,9 @@ class Disk:
 
 
 def build_disk_script(environment: Environment, machine: Machine) -> str:
-    """It checks only named directories: a list of all file systems would hang while a file server is down."""
+    """It checks only named directories of the machine itself: others would hang while their server is down."""
     directories = " ".join(dict.fromkeys(("/", "/var", DATA_DIRECTORY, environment.nfs.export, *machine.disks_gib)))
-    return f"stat -f -c 'disk %i %a %b %d %c %n' {directories} 2>/dev/null; true"
+    return f"{DEFINE_WITHOUT_NAS}; without_nas {READ_USAGE} {directories} 2>/dev/null; true"
 
 
 def parse_disks(output: str) -> list[Disk]:

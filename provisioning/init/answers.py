@@ -21,6 +21,10 @@ OPTIONAL, REFERENCES = ("ca", "public_host"), ("token", "cloudflare_token")
 
 def parse_answer(design: dict[str, Any], key: str, answer: str) -> str:
     """The value for the file, given the settings of the design; raises InvalidAnswer."""
+    if key == "nas":
+        return _parse_nas(design, answer)
+    if key == "backup_repository":
+        check_settings(merge_settings(design, {"backup": {"repository": answer, "password": "env:UNUSED"}}))
     if key not in SETTINGS:
         return answer
     if key in OPTIONAL and answer.lower() in ("", "none"):
@@ -33,6 +37,16 @@ def parse_answer(design: dict[str, Any], key: str, answer: str) -> str:
         elif key in REFERENCES:
             check_reference(SecretRef(reference=value))
     return value
+
+
+def _parse_nas(design: dict[str, Any], answer: str) -> str:
+    if answer.lower() in ("", "none"):
+        return ""
+    server, colon, path = answer.partition(":")
+    if not colon:
+        raise InvalidAnswer("expected its address and its export, such as 192.0.2.9:/mnt/tank/web; or none")
+    check_settings(merge_settings(design, {"nfs": {"server": server, "path": path}}))
+    return answer
 
 
 def check_settings(settings: dict[str, Any]) -> None:

@@ -5,7 +5,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -27,7 +27,7 @@ from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError
 from provisioning.init.answers import check_settings, parse_answer
 from provisioning.init.host import fit_to_host, list_nodes
 from provisioning.init.prompt import InvalidAnswer, NoAnswer, Questions, name_option, print_refusal
-from provisioning.init.questions import ask_for_access, ask_for_edge, ask_for_page_cache, ask_for_site
+from provisioning.init.questions import ask_for_access, ask_for_edge, ask_for_nas, ask_for_page_cache, ask_for_site
 from provisioning.init.secrets import SecretsFolder
 from provisioning.init.versions import flatten, read_supported_versions
 from provisioning.remote.needs import list_remote_errors
@@ -73,7 +73,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
     questions = replace(questions, parse=partial(parse_answer, inherited))
     questions.check_options()
     secrets = SecretsFolder(folder.absolute() / f"{name}.secrets")
-    access, reachable = _connect(design, inherited, questions, secrets)
+    access, reachable, nodes = _connect(design, inherited, questions, secrets)
     site = ask_for_site(design, questions)
     edge = ask_for_edge(design, questions, secrets, site["admin_email"])
     cache = ask_for_page_cache(design, questions)
@@ -83,6 +83,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
         settings = fit_to_host(design, reachable, machines, questions)
     except PARSE_ERRORS as error:
         raise HypervisorError(f"{reachable.api_url} returned something that Proxmox VE does not") from error
+    nas = ask_for_nas(design, questions, secrets, len(nodes))
     passwords = {key: secrets.create_password(key.replace("_", "-")) for key in ("admin_password", "database_password")}
     settings |= {
         "name": name,
@@ -94,6 +95,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
         "chaos": {"allowed": design.chaos.allowed},
         **({"edge": edge} if edge else {}),
         **({"page_cache": cache} if cache else {}),
+        **nas,
     }
     settings = merge_settings(versions, settings)
     parse_environment(apply_changes(released, settings, file), file)
@@ -104,8 +106,8 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
 
 def _connect(
     design: Environment, inherited: dict[str, Any], questions: Questions, secrets: SecretsFolder
-) -> tuple[dict[str, str], Hypervisor]:
-    """Ask for access until Proxmox VE grants it; returns the answers, and [hypervisor] with them."""
+) -> tuple[dict[str, str], Hypervisor, Sequence[str]]:
+    """Ask for access until Proxmox VE grants it; returns the answers, [hypervisor] with them, and its nodes."""
     if provider := design.hypervisor.provider:
         import_provider(provider).enter(**design.hypervisor.provider_options)
     can_ask_again = questions.interactive and not provider and not questions.given.keys() >= {*ACCESS_KEYS}
@@ -114,7 +116,7 @@ def _connect(
         access = ask_for_access(design, questions, secrets, failed=hypervisor)
         hypervisor = Hypervisor.model_validate(inherited["hypervisor"] | access)
         try:
-            list_nodes(hypervisor)
+            nodes = list_nodes(hypervisor)
         except HypervisorError as error:
             # There is no file yet whose keys could be corrected.
             cause = re.sub(rf"\bhypervisor\.({'|'.join(ACCESS_KEYS)})\b", lambda key: name_option(key[1]), str(error))
@@ -124,7 +126,7 @@ def _connect(
             # Any of them may be the wrong one, also one from an option.
             questions = replace(questions, given={})
         else:
-            return access, hypervisor
+            return access, hypervisor, nodes
 
 
 def _render(settings: Mapping[str, Any]) -> str:
@@ -133,5 +135,5 @@ def _render(settings: Mapping[str, Any]) -> str:
     templates.filters["toml"] = lambda value: json.dumps(value, ensure_ascii=False).replace("\x7f", r"\u007f")
     templates.filters["flatten"] = flatten
     return templates.get_template("environment.toml.j2").render(
-        {"edge": None, "page_cache": None, "format": FORMAT, **settings}
+        {"edge": None, "page_cache": None, "nfs": None, "backup": None, "format": FORMAT, **settings}
     )

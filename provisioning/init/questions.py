@@ -14,6 +14,7 @@ __all__ = [
     "Questions",
     "ask_for_access",
     "ask_for_edge",
+    "ask_for_nas",
     "ask_for_page_cache",
     "ask_for_site",
     "name_option",
@@ -74,6 +75,23 @@ def ask_for_page_cache(design: Environment, questions: Questions) -> dict[str, s
     if questions.choose("page_cache", question, ("yes", "no"), "yes" if design.page_cache else "no") == "no":
         return {}
     return {"origin": str(design.page_cache.origin if design.page_cache else design.metallb.range.last)}
+
+
+def ask_for_nas(
+    design: Environment, questions: Questions, secrets: SecretsFolder, hosts: int
+) -> dict[str, dict[str, str]]:
+    """The tables [nfs] and [backup] for a NAS; none without one. Only an owner of several `hosts` is asked."""
+    if design.nfs.server or (hosts < 2 and "nas" not in questions.given):
+        return {}
+    question = "NAS for the site's files, so that no lost host stops the site (ADDRESS:/EXPORT, or none)"
+    server, _, path = questions.ask("nas", question, "none").partition(":")
+    if not path:
+        return {}
+    tables = {"nfs": {"server": server, "path": path}}
+    if not design.backup or "backup_repository" in questions.given:
+        repository = questions.ask("backup_repository", "restic's repository for backups, on another device")
+        tables["backup"] = {"repository": repository, "password": secrets.create_password("backup-password")}
+    return tables
 
 
 def _ask_for_secret(key: str, question: str, usual: SecretRef, questions: Questions, secrets: SecretsFolder) -> str:

@@ -96,12 +96,17 @@ class NdbJob(JobPart):
 
 
 class NfsJob(JobPart):
-    """Settings for the file server; `backups`: it also backs up the site."""
+    """Settings for the file server; `backups`: it also backs up the site.
+
+    It `serves` the directory unless the files are on a NAS. It `mounts` one if they are there, or are about to move.
+    """
 
     directory: str
     clients: tuple[str, ...]
     root_squash: bool
     backups: bool = False
+    serves: bool = True
+    mounts: bool = False
 
 
 class HelmJob(JobPart):

@@ -20,11 +20,12 @@ GANESHA_REREAD = "/run/haproof-exports"  # touched after each reload of the expo
 def prepare(job: Job, node: NodeJob) -> None:
     """Create the directory and export it; called with pyinfra's host in context."""
     export = job.nfs
-    files.directory(name="create the exported directory", path=export.directory, user=OWNER, group=OWNER, mode="755")
-    if host.get_fact(facts.KernelServesNfs):
-        kernel(export)
-    else:
-        ganesha(export)
+    if export.serves:
+        directory = export.directory
+        files.directory(name="create the exported directory", path=directory, user=OWNER, group=OWNER, mode="755")
+        (kernel if host.get_fact(facts.KernelServesNfs) else ganesha)(export)
+    if export.mounts:
+        install_packages("install the NFS client and rsync", ["nfs-common", "rsync"])
     if export.backups:
         # Its settings contain secrets: see `provisioning.backup`.
         install_packages("install restic", ["restic"])

@@ -15,7 +15,7 @@ from provisioning.nodes.common import REREAD as REREAD  # noqa: PLC0414 - its fo
 from provisioning.nodes.common import install_packages, load_rules, reload_after, run_after, write_file, write_unit_file
 from provisioning.nodes.job import Job, NodeJob, PageCacheJob
 from provisioning.nodes.texts import render, render_vcl
-from provisioning.page_cache import crawler, layout
+from provisioning.page_cache import crawler, layout, resets
 
 FIRST_FILL_S = 15  # the longest time for which a cache that has started keeps its connector waiting
 
@@ -31,6 +31,7 @@ def prepare(job: Job, node: NodeJob) -> None:
         restrict_port(80, (*own, cache.vip), cache.clients, is_only_cache=set(cache.caches) <= set(own))
         install_cache(cache, node)
         install_crawler(cache)
+        install_resets(cache, own)
         # Only now that Varnish runs: systemd would stop the connector at once.
         if job.tunnel:
             text = f"[Unit]\nBindsTo={layout.UNIT}.service\nAfter={layout.UNIT}.service\n"
@@ -112,3 +113,19 @@ def install_crawler(cache: PageCacheJob) -> None:
     timer = f"{layout.CRAWLER_UNIT}.timer"
     write_unit_file("write the crawler's timer", layout.CRAWLER_TIMER_FILE, render(f"{timer}.j2"), unit=timer)
     systemd.service(name="start the crawler's timer", service=timer, running=True)
+
+
+def install_resets(cache: PageCacheJob, own: Sequence[str]) -> None:
+    """Install the service that ends requests at lost machines; `own` are the addresses of this one."""
+    unit = layout.RESETS_UNIT
+    script = write_file(f"write the script of {unit}", layout.RESETS, Path(resets.__file__).read_text("utf-8"))
+    values = {"vip": cache.vip, "node_port": layout.NODE_PORT, "workers": cache.workers}
+    peers = [address for address in cache.caches if address not in own]
+    text = render(f"{unit}.service.j2", script=layout.RESETS, peers=peers, **values)
+    written = write_unit_file(f"write unit {unit}", layout.RESETS_UNIT_FILE, text, unit=unit)
+    systemd.service(name=f"start {unit}", service=unit, running=True, enabled=True)
+    for change, path in ((script, layout.RESETS), (written, layout.RESETS_UNIT_FILE)):
+        outdated = host.get_fact(facts.StartedBefore, unit=unit, path=path)
+        server.shell(
+            name=f"restart {unit}", commands=[f"systemctl restart {unit}"], **run_after(change, interrupted=outdated)
+        )

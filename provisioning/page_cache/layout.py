@@ -24,3 +24,5 @@ CONNECTOR_DROP_IN = f"{SYSTEMD}/cloudflared.service.d/haproof-page-cache.conf"
 KEEPALIVED_DROP_IN = f"{SYSTEMD}/keepalived.service.d/haproof-page-cache.conf"
 # keepalived starts only with this file, which `provisioning.page_cache.address` creates.
 HAS_ADDRESS = "/etc/keepalived/has-address"
+RESETS_UNIT, RESETS = "haproof-resets", "/usr/local/lib/haproof-resets.py"
+RESETS_UNIT_FILE = f"{SYSTEMD}/{RESETS_UNIT}.service"

@@ -24,6 +24,8 @@ for _ in $(seq 30); do
     sleep 1
 done
 systemctl disable --quiet --now {layout.UNIT} keepalived || true
+systemctl disable --quiet --now {layout.RESETS_UNIT} || true
+rm -f {layout.RESETS_UNIT_FILE} {layout.RESETS}
 systemctl stop {layout.MOUNT_UNIT} || true
 rm -f {layout.MOUNT_UNIT_FILE} {layout.EMPTIED} {layout.FILLED_CHECK} {layout.RELOAD}
 rm -f /etc/keepalived/keepalived.conf {layout.KEEPALIVED_DROP_IN} {layout.CRAWLER_UNIT_FILE} {layout.CRAWLER}

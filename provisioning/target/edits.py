@@ -271,8 +271,11 @@ def check_lost_data(environment: Environment, survey: Survey) -> Iterator[Reject
     # A single lost data node gets its data from another one.
     all_lost = all(survey.lacks(machine, lambda disk: disk.file_systems) for machine in data)
     empty = dict.fromkeys(data if all_lost else (), "the database")
-    for machine in environment.with_role(Role.NFS):
-        if survey.lacks(machine, lambda disk: disk.first("export")) or survey.replaced(machine):
+    is_on_nas = survey.recorded("files") or (environment.nfs.server and not survey.site)
+    for machine in () if is_on_nas else environment.with_role(Role.NFS):
+        if survey.lacks(machine, lambda disk: disk.first("export") or disk.first("move to")) or survey.replaced(
+            machine
+        ):
             empty[machine] = "the site's uploads"
     for machine in environment.with_role(Role.NDB_SQL):
         if engine == "InnoDB" and survey.lacks(machine, lambda disk: disk.schemas):

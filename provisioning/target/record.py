@@ -8,6 +8,7 @@ from pydantic import HttpUrl
 
 from common.formats import FORMAT
 from environments.model import Environment, Machine
+from environments.roles import Role
 from provisioning.actions.machines import in_parallel
 from provisioning.target.survey import DATA_ROLES, RECORD, Survey
 
@@ -62,8 +63,13 @@ class TargetRecorded:
     survey: Survey
     name: str = "target recorded"
 
+    def _create_record(self) -> Mapping[str, tuple[str, ...]]:
+        """With the folder on the NAS, whose name the file does not have."""
+        places = (place for disk in self.survey.contents_by_role(Role.NFS).values() for place in disk.all("nas"))
+        return {**create_record(self.survey.environment), "files": tuple(places)}
+
     def _outdated(self) -> Iterator[Machine]:
-        wanted = create_record(self.survey.environment)
+        wanted = self._create_record()
         for machine in self.survey.environment.machines:
             contents = self.survey.contents.get(machine)
             if contents is None or any(contents.all(key) != values for key, values in wanted.items()):
@@ -79,9 +85,7 @@ class TargetRecorded:
 
         Builds read it from the others (`Survey.recorded`), which still have the former values if this is interrupted.
         """
-        rows = [
-            f"{key}\t{value}\n" for key, values in create_record(self.survey.environment).items() for value in values
-        ]
+        rows = [f"{key}\t{value}\n" for key, values in self._create_record().items() for value in values]
         script = f"mkdir -p $(dirname {RECORD}) && cat > {RECORD}.new && mv {RECORD}.new {RECORD}"
         outdated = list(self._outdated())
         for has_data in (True, False):

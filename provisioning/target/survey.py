@@ -16,6 +16,7 @@ from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.sql_node import MYSQL_COMMAND
 from provisioning.clients.proxmox import ProxmoxClient, Vm, select_own_vms
 from provisioning.clients.ssh import HostKeyChanged, Shell, Unreachable
+from provisioning.nas.jobs import DEFINE_WITHOUT_NAS, MOVE_RECORD, NAS_RECORD
 from provisioning.page_cache.layout import RULES_UNIT_FILE
 
 # The values of the last build (see `target.record`); on every machine, because any of them can be lost.
@@ -33,8 +34,10 @@ DATA_ROLES = (Role.NDB_DATA, Role.NDB_SQL, Role.NFS)
 READ = rf"""
     row() {{ printf "%s\t%s\n" "$1" "$2"; }}
     row hostname "$(hostname)"
-    cat {RECORD} {RESTORED} 2>/dev/null
-    df --local --block-size=1M --output=source,size,target | sed -n "s|^\(/dev/[^ ]*\)  *|disk\t\1 |p" | sort -u
+    cat {RECORD} {RESTORED} {NAS_RECORD} {MOVE_RECORD} 2>/dev/null
+    {DEFINE_WITHOUT_NAS}
+    without_nas df --local --block-size=1M --output=source,size,target |
+        sed -n "s|^\(/dev/[^ ]*\)  *|disk\t\1 |p" | sort -u
     test -e {RULES_UNIT_FILE} && row "page cache" yes
     test -e {UNFINISHED} && row unfinished yes
     cd /etc/systemd/system
@@ -48,11 +51,14 @@ READ = rf"""
     for directory in /var/lib/mysql/*/; do test -d $directory && row schema "$(basename $directory)"; done
     export=$(sed -n "s/^ *Path = \(.*\);/\1/p" /etc/ganesha/ganesha.conf 2>/dev/null)
     test "$export" || export=$(sed -n "s/^\(\/[^ ]*\) .*/\1/p" /etc/exports 2>/dev/null)
+    test -e {NAS_RECORD} && export=
     test "$export" && row export "$export"
     test "$export" && find "$export/wp-content/uploads" -type f -print -quit 2>/dev/null | sed "s/^/upload\t/"
     test -e {MAINTENANCE_LOCK} && ! flock --nonblock --shared {MAINTENANCE_LOCK} true && row busy yes
     cd /etc/kubernetes 2>/dev/null || exit 0
     dpkg-query --show kubelet 2>/dev/null | sed -n "s/^kubelet\t\([0-9]*\.[0-9]*\).*/kubelet version\t\1/p"
+    cat /run/systemd/resolve/resolv.conf /etc/resolv.conf 2>/dev/null |
+        sed -n "/^nameserver *127\./d; s/^nameserver *\([0-9.]*\) *$/name server\t\1/p"
     ls {UPGRADING} 2>/dev/null | sed "s/^/upgrading\t/"
     sed -n "s|^ *server: https://\(.*\):6443|endpoint\t\1|p" kubelet.conf 2>/dev/null
     cd manifests 2>/dev/null || exit 0
@@ -258,6 +264,17 @@ class Survey:
             return f"the site was restored from {restored}"
         uploads = (machine.name for machine, disk in self.contents_by_role(Role.NFS).items() if disk.first("upload"))
         return next((f"{name} has uploads of a site" for name in uploads), "")
+
+    def find_name_server(self) -> str:
+        """The first name server of the first worker that was read; empty if there is none that a Pod can use."""
+        disks = sorted(self.contents_by_role(Role.WORKER).items(), key=lambda item: item[0].vmid)
+        return next((disk.first("name server") for _, disk in disks), "")
+
+    @property
+    def serves_files(self) -> bool:
+        """Whether the file server must run its NFS server now; only `provisioning.nas.move` ends or begins that."""
+        disk = next(iter(self.contents_by_role(Role.NFS).values()), Contents({}))
+        return not disk.first("nas") and bool(disk.first("export") or not self.environment.nfs.server)
 
     def find_restore(self, key: str) -> str:
         """The site that the file server records as `restoring` or `restored`; empty if there is none."""

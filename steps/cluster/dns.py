@@ -57,11 +57,12 @@ def names_outlive_a_machine(cluster: Cluster) -> None:
 def parse_resolver_timeout_s(resolv_conf: str) -> int:
     """Seconds until the resolver gives up a name if no DNS server responds, by its options (resolv.conf(5)).
 
-    Twice `attempts` (default 2) times `timeout` (default 5 s). Measured: 20 s with the defaults, 4 s with
-    `timeout:1 attempts:2`, 6 s with three attempts (glibc 2.36, curl 7.88, one server).
+    Twice `attempts` (default 2) times `timeout` (default 5 s), for each server. Measured: 20 s with the defaults, 4 s
+    with `timeout:1 attempts:2`, 6 s with three attempts (glibc 2.36, curl 7.88, one server).
     """
     options = dict(re.findall(r"\b(timeout|attempts):(\d+)", resolv_conf))
-    return 2 * int(options.get("timeout", 5)) * int(options.get("attempts", 2))
+    servers = max(1, len(re.findall(r"^nameserver ", resolv_conf, re.MULTILINE)))
+    return 2 * servers * int(options.get("timeout", 5)) * int(options.get("attempts", 2))
 
 
 @then("every replica gives such a name up before a visitor gives up the page")

@@ -32,7 +32,7 @@ def list_unused_addresses(environment: Environment, network: str) -> Iterator[IP
     """The addresses of a network that the file leaves free, highest first; raises NotTested if there is none."""
     cidr = environment.networks[network].cidr
     taken = {m.addresses[network] for m in environment.machines if network in m.addresses}
-    taken |= {*environment.virtual_addresses.values()}
+    taken |= {*environment.virtual_addresses.values(), *filter(None, [environment.nfs.server])}
     taken |= {gateway} if (gateway := environment.networks[network].gateway) else set()
     hosts = map(IPv4Address, reversed(range(int(cidr.network_address) + 1, int(cidr.broadcast_address))))
     unused = (address for address in hosts if address not in taken and address not in environment.metallb.range)

@@ -14,8 +14,9 @@ from pytest_bdd import then, when
 from certificate.outlook import Outlook
 from common.verdict import Emulated
 from environments.model import Environment, Machine
-from environments.roles import KUBERNETES_UNITS, ROLES, Role
+from environments.roles import KUBERNETES_UNITS, Role
 from provisioning.clients.kubernetes import Cluster
+from provisioning.page_cache.layout import RESETS_UNIT
 from provisioning.page_cache.layout import UNIT as CACHE_UNIT
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -321,8 +322,12 @@ def each_has_its_service(machines: tuple[Machine, ...], guests: Guests) -> None:
     """The main systemd unit of the machine's role, and those of a page cache."""
 
     def check_main_service(host: Any, role: Role) -> list[str]:
-        units = [unit for alternatives in ROLES[role].units for unit in alternatives]
-        units += [CACHE_UNIT, "keepalived"] if role is Role.TUNNEL and guests.shell.environment.page_cache else []
+        units = [unit for alternatives in guests.shell.environment.list_units(role) for unit in alternatives]
+        units += (
+            [CACHE_UNIT, RESETS_UNIT, "keepalived"]
+            if role is Role.TUNNEL and guests.shell.environment.page_cache
+            else []
+        )
         found = read_unit_states(host, units)
         if not found:
             return [f"expected a unit {' or '.join(units)}, found none"]

@@ -46,7 +46,9 @@ def list_connections(environment: Environment, client: Machine) -> Iterator[Conn
     cached = [((Role.TUNNEL,), Role.WORKER, NODE_PORT, "the site")] if environment.page_cache else []
     for clients, role, port, name in (*NEEDED, *cached):
         for server in environment.with_role(role) if client.role in clients else ():
-            if server != client:
+            if role is Role.NFS and environment.nfs.server:
+                yield Connection(environment.nfs.server, port, f"{name} on the NAS")
+            elif server != client:
                 yield Connection(_find_address(environment, client, server), port, f"{name} on {server.name}")
 
 

@@ -15,6 +15,7 @@ from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
+from provisioning.nas.jobs import RUN_ON_FILES
 from provisioning.session import Session
 from steps.assertions import assert_no_failures
 from steps.outlook.units import READ_UNITS, Unit, parse_units
@@ -130,7 +131,8 @@ def services_would_start(machines: tuple[Machine, ...], target: Session, outlook
 
 def build_boot_script(environment: Environment, machine: Machine) -> str:
     """CHECK_BOOT for the files of the machine's role."""
-    kept = {**KEPT_FILES, Role.NFS: (f"{environment.nfs.export}/wp-config.php",)}
+    nfs = environment.nfs
+    kept = {**KEPT_FILES, Role.NFS: (RUN_ON_FILES if nfs.server else f"{nfs.export}/wp-config.php",)}
     return CHECK_BOOT.format(paths=" ".join(kept.get(machine.role, ())))
 
 

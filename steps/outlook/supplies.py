@@ -15,7 +15,8 @@ from environments.roles import Role
 from provisioning.actions.machines import in_parallel
 from provisioning.actions.package_keys import DEBIAN_WITH_SQV, list_sources
 from provisioning.actions.sql_node import Database, quote_sql
-from provisioning.clients.disks import build_disk_script, parse_disks
+from provisioning.clients.disks import READ_USAGE, build_disk_script, parse_disks
+from provisioning.nas.jobs import on_files
 from provisioning.nodes.key_expiry import read_expiry
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -45,6 +46,15 @@ def measure_machine(target: Session, machine: Machine) -> Iterator[Usage]:
         yield Usage(name=f"the inode table of {where}", share=disk.inodes_used, limit=limit, remedy="delete files")
     for size in re.findall(r"^etcd (\d+)$", output, re.MULTILINE):
         yield Usage(name=f"etcd on {machine.name}", share=int(size) / ETCD_QUOTA_BYTES, remedy="run etcdctl defrag")
+
+
+def measure_nas(target: Session) -> Iterator[Usage]:
+    """The export with the site's files, if it is on a NAS; raises ActionFailed."""
+    environment = target.environment
+    if environment.nfs.server:
+        script = on_files(f"{READ_USAGE} {environment.nfs.export}")
+        for disk in parse_disks(target.shell.check(environment.with_role(Role.NFS)[0], script, timeout_s=60)):
+            yield Usage(name="the export of the NAS", share=disk.used, limit=1 - FREE_MIN, remedy="free some of it")
 
 
 def measure_database(database: Database) -> Iterator[Usage]:
@@ -97,7 +107,7 @@ def list_expiries(target: Session) -> Iterator[tuple[str, datetime, str]]:
 @when("disks, memory for data, certificates and keys are measured", target_fixture="usage")
 def measure(target: Session, outlook: Outlook) -> list[Usage]:
     """Adds the measurements to the certificate, and warns of what expires."""
-    usage = [*measure_storages(target), *measure_database(target.database)]
+    usage = [*measure_storages(target), *measure_nas(target), *measure_database(target.database)]
     in_parallel(target.environment.machines, lambda machine: usage.extend([*measure_machine(target, machine)]))
     outlook.usage += sorted(usage, key=lambda one: one.name)
     now = datetime.now(UTC)

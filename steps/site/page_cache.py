@@ -15,7 +15,7 @@ import requests
 from pytest_bdd import given, parsers, then, when
 
 from certificate.outlook import Outlook
-from certificate.promises import needs_page_cache
+from certificate.promises import applies_to, needs_nas, needs_page_cache
 from certificate.pytest_plugin import get_template
 from chaos.drills import DRILLS
 from chaos.page_cache import connect_reader
@@ -49,11 +49,13 @@ PASSWORD_FORM = re.compile(r"""name=["']post_password["']""")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave these scenarios out if the environment has no page cache."""
-    own = [item for item in items if (template := get_template(item)) and needs_page_cache(template)]
+    """Leave these scenarios out if the environment has no page cache, and likewise those about a NAS."""
+    templates = {item: template for item in items if (template := get_template(item))}
+    optional = {item: one for item, one in templates.items() if needs_page_cache(one) or needs_nas(one)}
     try:
-        if own and not load_environment(find_environment(config.option.env)).page_cache:
-            items[:] = [item for item in items if item not in own]
+        if optional:
+            environment = load_environment(find_environment(config.option.env))
+            items[:] = [item for item in items if item not in optional or applies_to(optional[item], environment)]
     except EnvironmentInvalid:
         return  # opening the target reports it
 

@@ -1,11 +1,13 @@
 """Restores the newest backup on one new machine that cannot reach the target, and opens the site there."""
 
 import json
+import math
 import secrets
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -25,6 +27,7 @@ from provisioning.backup.restore import (
     create_open_script,
     create_serve_script,
     find_newest,
+    measure_backup,
     parse_opened,
     restore_files,
 )
@@ -40,6 +43,7 @@ from steps.cluster.growth import delete_vm, find_free_address
 EXTENSIONS = ("bcmath", "curl", "gd", "intl", "mbstring", "mysql", "xml", "zip")
 PACKAGES = ("curl", "nftables", "php-cli", *(f"php-{name}" for name in EXTENSIONS), "restic", *SQL_PACKAGES)
 INSTALL_TIMEOUT_S, RESTORE_TIMEOUT_S = 900, 3600
+SIZE_MARGIN = 1.2  # for the file system's own data
 # Runs the script on standard input: it contains secrets, and other users can see the arguments of a command.
 RUN_INPUT = "file=$(mktemp) && cat > $file && sh $file < /dev/null; code=$?; rm -f $file; exit $code"
 
@@ -96,10 +100,23 @@ def declare_machine(environment: Environment, taken: Iterable[int]) -> Machine:
     )
 
 
+def measure_newest_gib(target: Session) -> int:
+    """The size of the newest backup, with a margin; 0 if there is none to restore."""
+    environment = target.environment
+    run = partial(target.shell.run, environment.with_role(Role.NFS)[0], timeout_s=RESTORE_TIMEOUT_S)
+    try:
+        snapshot = find_newest(run, declared_backup(environment), environment.identity, datetime.now(UTC))
+        return math.ceil(measure_backup(run, snapshot) * SIZE_MARGIN / 2**30)
+    except BackupDamaged:  # the scenario reports it
+        return 0
+
+
 @pytest.fixture
 def spare(target: Session, hypervisor: ProxmoxClient) -> Iterator[SpareMachine]:
     """A machine that is not built yet; deleted after the scenario, even if only partly built."""
     machine = declare_machine(target.environment, hypervisor.vms())
+    if target.environment.nfs.server:  # then the file server's disks say nothing about the site
+        machine = machine.model_copy(update={"disk_gib": machine.disk_gib + measure_newest_gib(target)})
     environment = target.environment.model_copy(update={"machines": (*target.environment.machines, machine)})
     yield SpareMachine(environment, machine, Shell(environment, target.state))
     delete_vm(environment, machine, hypervisor)

@@ -22,6 +22,7 @@ from environments.roles import Role
 from provisioning.actions.site import CLAIM, NAME, NAMESPACE, SELECTOR, VOLUME, site_pods
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 from provisioning.clients.wordpress import Media, Post, WordPressClient, png, read_title
+from provisioning.nas.place import Place
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod, describe_state, run_in_pods
@@ -281,7 +282,7 @@ def logged_in_everywhere(visitor: WordPressClient, replicas: tuple[Pod, ...], re
 
 @then("the site's claim is bound to the file server's export")
 def claim_is_bound(cluster: Cluster, environment: Environment) -> None:
-    """The claim is bound to an NFS volume on the file server."""
+    """The claim is bound to an NFS volume on the file server, or on the NAS if the file declares one."""
     claim = cluster.core.read_namespaced_persistent_volume_claim(CLAIM, NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S)
     found = (claim.status.phase, claim.spec.volume_name)
     assert found == ("Bound", VOLUME), f"expected {CLAIM} Bound to {VOLUME}, found {found[0]}, volume {found[1]}"
@@ -290,6 +291,10 @@ def claim_is_bound(cluster: Cluster, environment: Environment) -> None:
     addresses = {str(address) for address in server.addresses.values()} | {server.name}
     assert nfs is not None, f"expected {VOLUME} on NFS, found another kind of volume"
     source = f"{nfs.server}:{nfs.path}"
+    if environment.nfs.server:
+        expected = f"expected {VOLUME} in a folder of {environment.nfs.server}:{environment.nfs.path}"
+        assert Place(nfs.server, nfs.path).is_declared(environment), f"{expected}, found {source}"
+        return
     assert nfs.server in addresses, f"expected {VOLUME} on {server.name}, found {source}"
     assert nfs.path == environment.nfs.export, f"expected the export {environment.nfs.export}, found {source}"
 
@@ -301,7 +306,11 @@ def replicas_mount_it(cluster: Cluster, environment: Environment, replicas: tupl
     for name, text in run_in_pods(cluster.core, NAMESPACE, replicas, ["cat", "/proc/mounts"]).items():
         rows = map(str.split, text.splitlines())
         mount = next((row for row in rows if row[1] == FILES), ["nothing", "", "none"])
-        right = mount[2] in MOUNT_TYPES and mount[0].endswith(f":{environment.nfs.export}")
+        server, _, path = mount[0].partition(":")
+        is_declared = Place(server, path).is_declared(environment) and (
+            environment.nfs.server or path == environment.nfs.export
+        )
+        right = mount[2] in MOUNT_TYPES and bool(is_declared)
         failures[name] = failure_unless(right, f"expected {FILES} mounted by NFS, found {mount[0]} (type {mount[2]})")
     assert_no_failures(failures)
 

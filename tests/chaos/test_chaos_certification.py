@@ -40,6 +40,7 @@ def judge(drill, losses=(), env="lab", promised_s=()):
     [
         ("lab", Outcome.LIMITED, "15 of 17 promises tested, 2 failed by design: P1, P3, 2 not tested: M1, M2"),
         ("ha", Outcome.LIMITED, "15 of 17 promises tested, 1 failed by design: P3, 2 not tested: M1, M2"),
+        ("nas", Outcome.LIMITED, "18 of 18 promises tested, 1 failed by design: P3"),
     ],
 )
 def test_healthy_target_is_certified(env, outcome, summary):

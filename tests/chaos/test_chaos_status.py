@@ -20,9 +20,10 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from chaos import __main__ as commands
+from chaos import nas
 from chaos.faults.journal import PendingHeal
 from chaos.record.history import NO_RESPONSE
-from chaos.state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, run_check
+from chaos.state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, list_parts, run_check
 from common import background
 from common.provider_interface import ProviderDown
 from diagnosis import checks as status
@@ -618,3 +619,18 @@ def test_printed_command_starts_machine_in_lab(tmp_path: Path, monkeypatch: pyte
         assert api.nodes("pve").qemu(220).status.current.get()["status"] == "running"
         missing = CliRunner().invoke(lab_commands.app, ["qm", "start", "221"])
         assert (missing.exit_code, missing.output.startswith("lab: start 221: ")) == (1, True), missing.output
+
+
+def test_silent_nas_is_named_and_not_the_file_server_that_hangs_with_it() -> None:
+    environment = load_environment(find_environment("nas"))
+    checks = replace(
+        HEALTHY,
+        states=dict.fromkeys(list_parts(environment), "HTTP 503") | {"machines": HEALTHY_STATE, "NAS": nas.SILENT},
+        power={machine.name: "running" for machine in environment.machines},
+        inside={machine.name: MachineReport() for machine in environment.machines if machine.role is not Role.NFS},
+        public="HTTP 503",
+        readers={"inside": HEALTHY_STATE, "public": HEALTHY_STATE},
+    )
+    answer = Analysis(environment, "nas", checks).answer()
+    assert answer.sentence == "The site is down, apart from cached pages: the NAS at 172.31.0.5 does not respond."
+    assert answer.commands == ("ping 172.31.0.5",)

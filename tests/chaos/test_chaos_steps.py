@@ -12,6 +12,7 @@ from chaos.drills import DRILLS, Drill
 from chaos.evaluation.drill import DrillResult, ServiceResult
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
+from chaos.evaluation.waits import Wait
 from chaos.evaluation.writes import WriteSummary
 from chaos.runner import build_time_limit
 from common.verdict import Finding, Verdict
@@ -47,7 +48,8 @@ def create_passing_result(drill: Drill) -> DrillResult:
         WriteSummary(item_type, 9, 9, lost=no_names, unsaved=no_names, duplicated=no_names, corrupted=no_names)
         for item_type in ("row", "post", "upload")
     )
-    return DrillResult((FAULT,), tuple(services), writes, 1.0, 9.0, drill.loss_window_s, (), PROVEN)
+    waits = (Wait("a", "editors", 15),)
+    return DrillResult((FAULT,), tuple(services), writes, 1.0, 9.0, drill.loss_window_s, (), PROVEN, waits=waits)
 
 
 def find_step_function(sentence: str) -> Callable[[DrillResult], None]:

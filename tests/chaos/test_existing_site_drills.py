@@ -301,7 +301,7 @@ def try_fault(session, name):
 
 def test_every_fault_is_refused_or_reads_only_what_the_file_of_a_site_has(session_with_ssh):
     for name, kind in KINDS.items():
-        is_refused = kind.hits_host or isinstance(kind, PodFault) or name.startswith("export")
+        is_refused = kind.hits_host or isinstance(kind, PodFault) or name.startswith(("export", "NAS"))
         reason = ": this fault is only for targets that haproof builds" if is_refused else ""
         assert try_fault(session_with_ssh, name) == f"{name} of node2{reason}"
     site, facts = session_with_ssh.site, session_with_ssh.facts

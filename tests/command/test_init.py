@@ -101,6 +101,17 @@ def test_design_with_a_page_cache_has_it_unless_refused(host, tmp_path, monkeypa
     assert bool(init(tmp_path, "cached", cloudflare_token="env:PVE_TOKEN", **given).page_cache) is has_cache
 
 
+def test_nas_is_offered_to_owners_of_several_hosts_and_needs_backups(host, tmp_path):
+    host.node_names, given = ["alpha", "beta"], {"node": "alpha", "nas": "172.31.0.5:/volume1/web/"}
+    with pytest.raises(NoAnswer, match="add --backup-repository"):
+        init(tmp_path, **given)
+    with pytest.raises(NoAnswer, match="--nas: expected its address and its export"):
+        init(tmp_path, **given | {"nas": "172.31.0.5"})
+    environment = init(tmp_path, **given, backup_repository="rest:http://192.0.2.7/")
+    assert (str(environment.nfs.server), environment.nfs.path) == ("172.31.0.5", "/volume1/web")
+    assert environment.backup.password.reveal()
+
+
 def test_secrets_are_private_and_not_in_the_file(host, tmp_path):
     site = init(tmp_path).wordpress
     assert site.admin_password.reveal() != site.database_password.reveal()
@@ -119,7 +130,7 @@ def test_any_title_is_kept(host, tmp_path, title):
 def test_person_is_asked_only_for_the_rest(host, tmp_path, monkeypatch):
     host.node_names = ["alpha", "beta"]
     cloudflare = ["WWW.example.net", "a" * 32, "b" * 32, "typed Cloudflare token"]
-    typed = iter(["192.0.2.5", "", "", "typed token", "", "", "me@example.net", *cloudflare, "", "gamma", "beta"])
+    typed = iter(["192.0.2.5", "", "", "typed token", "", "", "me@example.net", *cloudflare, "", "gamma", "beta", ""])
     monkeypatch.setattr("typer.prompt", lambda _, default, **__: next(typed) or default)
     environment = load_environment(write_file("blog", "seed", Questions({}, interactive=True), tmp_path))
     edge = environment.public_side

@@ -394,7 +394,7 @@ def test_secret_is_never_printed(tmp_path: Path) -> None:
 
 
 def test_unknown_name_is_reported_with_the_known_names() -> None:
-    with pytest.raises(EnvironmentInvalid, match="lab, seed"):
+    with pytest.raises(EnvironmentInvalid, match="lab, nas, seed"):
         find_environment("labb")
 
 

@@ -433,6 +433,7 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LabClient]:
         api = ProxmoxAPI("127.0.0.1", port=port, verify_ssl=str(authority), **secret)
         monkeypatch.setattr(commands, "_require_daemon", lambda _: None)
         monkeypatch.setattr(commands, "_is_cluster", lambda _: False)
+        monkeypatch.setattr(commands, "_request_of_nas", lambda *_: None)
         monkeypatch.setattr(commands, "_connect_to_api", lambda _: api)
         yield client
 

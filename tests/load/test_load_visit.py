@@ -327,7 +327,9 @@ def test_cleanup_deletes_comments_after_posts() -> None:
 
     database = SimpleNamespace(query=query, site=SimpleNamespace(database="blog"))
     shell = SimpleNamespace(check=lambda *_: "")
-    environment = SimpleNamespace(with_role=lambda _: ["nfs"], nfs=SimpleNamespace(export="/srv"))
+    environment = SimpleNamespace(
+        with_role=lambda _: ["nfs"], nfs=SimpleNamespace(export="/srv"), wordpress=SimpleNamespace(test_shop=False)
+    )
     delete_written_content(SimpleNamespace(database=database, shell=shell, environment=environment))  # type: ignore[arg-type]
     assert queries[-1] == build_comment_cleanup("`blog`")
     assert any("wp_posts WHERE post_title" in sql for sql in queries[:-1])

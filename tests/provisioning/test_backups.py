@@ -290,6 +290,7 @@ class SingleMachineShell:
     """A shell that runs all commands on one machine."""
 
     machine: BackupMachine
+    environment = load_environment(find_environment("lab"))
 
     def run(self, _: object, script: str, *, stdin: str = "", timeout_s: float = 0) -> CommandResult:
         return self.machine.run(stdin if script == "sh" else script)

@@ -51,6 +51,8 @@ INSTALLED = {
     "varnish": ("varnishd varnishadm varnishstat varnishlog varnishncsa varnishreload", (Role.TUNNEL,)),
 }
 NOT_INSTALLED = {
+    "installed for a NAS only": "rsync",
+    "a function of `provisioning.nas.jobs`": "without_nas",
     "Debian's packages of the priorities required and important": """
         apt-cache apt-get apt-mark awk base64 basename bash blkid blockdev cat chmod chown cmp cp cut date dd df dirname
         dpkg dpkg-query du e2fsck e2label env fallocate find findmnt flock getent grep gzip head hostname id install
@@ -62,8 +64,8 @@ NOT_INSTALLED = {
     "the cloud image: without them, haproof cannot log in": "cloud-init sudo",
     "run in a container, or on another computer": "busybox docker-entrypoint.sh haproof python qm ssh wget",
     "words of messages, subcommands and other languages": """
-        add and at for from has in include init invalid of on or print remove run see snapshots the to upgrade use with
-        write
+        add and at else for from has in include init invalid of on or print remove run see snapshots stats the to
+        upgrade use with write
     """,
 }
 

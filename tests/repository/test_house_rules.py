@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 SCENARIOS = list_scenarios(FEATURES)
 STEPS = [step for scenario in SCENARIOS for step in scenario.steps]
 PROMISES = read(FEATURES / "promises.toml")
-IDS = [*(f"P{number}" for number in range(1, 14)), *(f"M{number}" for number in range(1, 5))]
+IDS = [*(f"P{number}" for number in range(1, 14)), *(f"M{number}" for number in range(1, 6))]
 PACKAGES = (
     "common",
     "environments",

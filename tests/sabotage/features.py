@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from certificate.promises import get_tags, list_scenarios, needs_page_cache
+from certificate.promises import get_tags, list_scenarios, needs_nas, needs_page_cache
 
 ROOT = Path(__file__).parent.parent.parent
 FEATURES = ROOT / "features"
@@ -14,5 +14,6 @@ PROMISE = re.compile(r"[PM]\d+")
 SCENARIOS: Mapping[str, frozenset[str]] = {scenario.name: get_tags(scenario) for scenario in list_scenarios(FEATURES)}
 # Only targets with a page cache have these.
 WITH_CACHE = frozenset(scenario.name for scenario in list_scenarios(FEATURES) if needs_page_cache(scenario))
+WITH_NAS = frozenset(scenario.name for scenario in list_scenarios(FEATURES) if needs_nas(scenario))
 # What a failure of each scenario refutes: its promises, or only itself if it has none.
 CLAIMS = {name: frozenset(filter(PROMISE.fullmatch, tags)) or frozenset({name}) for name, tags in SCENARIOS.items()}

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from common.verdict import Finding, Verdict
-from tests.sabotage.features import CLAIMS, SCENARIOS, WITH_CACHE
+from tests.sabotage.features import CLAIMS, SCENARIOS, WITH_CACHE, WITH_NAS
 from tests.sabotage.mutation import Mutation
 
 SLOW_S = 30  # enough for every mutation that does not wait for a timer
@@ -81,7 +81,7 @@ def pick_unrelated_scenarios(mutation: Mutation, seed: int, count: int) -> tuple
     unrelated = [name for name, tags in SCENARIOS.items() if "acceptance" in tags and not tags & mutation.may_fail]
     unrelated = [name for name in unrelated if name not in CLAIMS[name]]  # without a promise, that is unknown
     unrelated = [name for name in unrelated if not CLAIMS[name] <= {"M1", "M2"}]  # these do not apply to one host
-    unrelated = [name for name in unrelated if name not in WITH_CACHE]
+    unrelated = [name for name in unrelated if name not in WITH_CACHE | WITH_NAS]
     return tuple(random.Random(f"{seed} {mutation.name}").sample(unrelated, min(count, len(unrelated))))
 
 
@@ -103,7 +103,7 @@ def find_scenarios_without_failure(rows: Iterable[MutationResult]) -> tuple[str,
     Drills are left out: `test_records` covers them with mutations of their records. So are the scenarios of the
     page cache: `tests/steps/test_page_cache_steps.py` gives them caches with wrong rules.
     """
-    failed = {name for row in rows for name in row.detected} | WITH_CACHE
+    failed = {name for row in rows for name in row.detected} | WITH_CACHE | WITH_NAS
     return tuple(name for name, tags in SCENARIOS.items() if name not in failed and "drill" not in tags)
 
 

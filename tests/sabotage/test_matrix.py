@@ -8,7 +8,7 @@ import pytest
 from certificate.promises import list_scenarios
 from common.verdict import Finding, Verdict
 from tests.sabotage.catalogue import ALL_MUTATIONS
-from tests.sabotage.features import FEATURES, LAYERS, SCENARIOS, WITH_CACHE
+from tests.sabotage.features import FEATURES, LAYERS, SCENARIOS, WITH_CACHE, WITH_NAS
 from tests.sabotage.matrix import (
     MutationResult,
     find_scenarios_without_failure,
@@ -65,7 +65,9 @@ def test_mutation_of_a_scenario_without_a_promise_must_be_detected_too() -> None
 
 
 def test_scenarios_that_never_failed_are_listed() -> None:
-    acceptance_and_disruptive = {name for name, tags in SCENARIOS.items() if "drill" not in tags} - WITH_CACHE
+    acceptance_and_disruptive = (
+        {name for name, tags in SCENARIOS.items() if "drill" not in tags} - WITH_CACHE - WITH_NAS
+    )
     assert {*find_scenarios_without_failure([create_result(No_swap=FAILED)])} == acceptance_and_disruptive - {"No swap"}
 
 

@@ -17,7 +17,8 @@ UNKNOWN = Finding(Verdict.INCONCLUSIVE, "it was never undone")
 
 def exceed_budgets(result: DrillResult) -> DrillResult:
     """Return a result in which every service exceeded its downtime budget."""
-    return replace(result, services=tuple(replace(service, finding=LATE) for service in result.services))
+    waits = tuple(replace(wait, seconds=wait.seconds + 0.1) for wait in result.waits)
+    return replace(result, services=tuple(replace(service, finding=LATE) for service in result.services), waits=waits)
 
 
 def recover_before_heal(result: DrillResult) -> DrillResult:

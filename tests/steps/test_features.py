@@ -13,7 +13,7 @@ import pytest
 from kubernetes.client.exceptions import ApiException
 
 from certificate import limits
-from certificate.promises import Promise, list_scenarios, needs_page_cache
+from certificate.promises import Promise, list_scenarios, needs_nas, needs_page_cache
 from certificate.verdict import NOT_SELECTED, classify_error, evaluate, select_deciding_finding
 from chaos.drills import DRILLS
 from common.poll import DeadlineExceeded
@@ -304,8 +304,12 @@ def test_pytest_selects_all_scenarios_and_runs_disruptive_ones_last() -> None:
         collect_test_names("-m", "disruptive"),
         collect_test_names("-m", "drill"),
     )
-    assert len(collect_test_names("--env", "cached")) == len(SCENARIOS)
-    assert len(names) == sum(not needs_page_cache(scenario) for scenario in SCENARIOS) < len(SCENARIOS)
+    assert len(collect_test_names("--env", "nas")) == len(SCENARIOS)
+    assert (
+        len(names)
+        == sum(not (needs_page_cache(scenario) or needs_nas(scenario)) for scenario in SCENARIOS)
+        < len(SCENARIOS)
+    )
     assert disruptive
     assert drills
     assert set(names[-len(drills) :]) == set(drills)
@@ -339,7 +343,7 @@ def test_unknown_environment_is_reported(arguments: list[str]) -> None:
     result = run_pytest("--env", "nosuch", *arguments)
     assert result.returncode == 2
     assert (
-        "no such file; expected a TOML file, or one of: cached, cluster, ha, ha-seed, lab, seed, supported"
+        "no such file; expected a TOML file, or one of: cached, cluster, ha, ha-seed, lab, nas, seed, supported"
         in result.stderr
     )
     assert "Traceback" not in result.stdout + result.stderr

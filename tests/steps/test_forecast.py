@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from certificate.promises import get_tags, list_scenarios, needs_page_cache
+from certificate.promises import get_tags, list_scenarios, needs_nas, needs_page_cache
 from common.verdict import NotTested
 from environments.edge_gaps import forecast_edge_gaps
 from environments.load import find_environment, load_environment, merge_settings
@@ -17,7 +17,7 @@ from steps import drills
 from steps.forecast import FEATURES, forecast_run, format_forecast, list_step_checks
 from tests.support.owner_file import NAME, add_planned_lines, write_guide_file
 
-SCENARIOS = [scenario for scenario in list_scenarios(FEATURES) if not needs_page_cache(scenario)]
+SCENARIOS = [one for one in list_scenarios(FEATURES) if not (needs_page_cache(one) or needs_nas(one))]
 SEED = tomllib.loads(find_environment("seed").read_text())
 PLACEHOLDERS = {
     '"ADDRESS"': '"other@example.org"',

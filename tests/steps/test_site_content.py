@@ -119,7 +119,11 @@ def test_cleanup_removes_all_that_tests_wrote_and_nothing_of_the_owner(blog, tmp
         SimpleNamespace(
             database=SimpleNamespace(query=query, site=SimpleNamespace(database="blog")),
             shell=SimpleNamespace(check=lambda _, script: subprocess.run(["sh", "-c", script], check=True)),
-            environment=SimpleNamespace(with_role=lambda _: ["nfs"], nfs=SimpleNamespace(export=str(tmp_path))),
+            environment=SimpleNamespace(
+                with_role=lambda _: ["nfs"],
+                nfs=SimpleNamespace(export=str(tmp_path)),
+                wordpress=SimpleNamespace(test_shop=False),
+            ),
         )
     )
     assert {file.name for file in folder.iterdir()} == {name + ending for name in OWNERS for ending in endings}

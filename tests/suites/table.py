@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-DESIGNS = {"lab": 45, "ha": 55, "cached": 55, "cluster": 70}  # with the minutes of a certification
+DESIGNS = {"lab": 45, "ha": 55, "cached": 55, "cluster": 70, "nas": 65}  # with the minutes of a certification
 
 
 @dataclass(frozen=True)
@@ -172,6 +172,23 @@ _PARTS = (
         (Step("python -m haproof chaos run hypervisor-emptied --env cluster --chaos cluster"),),
         before=(Step("python -m haproof build --env cluster"),),
     ),
+    Part(
+        "nas-shop",
+        35,
+        "shoppers of PLUGINS=FOLDER outlive each host",
+        (Step("pytest tests/target/test_shop_on_nas.py"),),
+        before=(Step("python -m haproof build --env nas"),),
+        after=(DELETE,),
+        exports=WITH_PLUGINS,
+        needs="PLUGINS",
+    ),
+    Part(
+        "nas-move",
+        45,
+        "move a site to the NAS and back, killed each step",
+        (Step("pytest -x tests/target/test_move_to_nas.py"),),
+        after=(DELETE,),
+    ),
     Part("ruler", 20, "measure outages of known length", (Step("python -m tests.benchmarks.ruler", own_network=True),)),
     Part(
         "drills",
@@ -328,6 +345,8 @@ SUITES = {
     "load": ("capacity",),
     "sizing": ("lost-worker",),
     "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
+    "nas": ("certify-nas", "nas-shop"),
+    "moves": ("nas-move",),
     "links": ("splits",),
     "slow-computer": ("slow-cores",),
     "outages": ("ruler", "drills"),

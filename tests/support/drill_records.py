@@ -11,7 +11,7 @@ from unittest import mock
 from pytest_bdd.steps import step_function_context_registry
 
 from certificate.limits import find_design_limits, mark_unbuilt
-from certificate.promises import get_tags, list_scenarios, read
+from certificate.promises import get_tags, list_scenarios, needs_nas, read
 from certificate.record import PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import NOT_SELECTED, classify_error
 from chaos.budgets import BudgetContext
@@ -103,6 +103,10 @@ HEALTHY["cluster"] = HEALTHY["cached"] | {
         Loss((*DATA, *API), 0.2, 6, how="wait"),
     )
 }
+HEALTHY["nas"] = HEALTHY["cluster"] | {
+    "file-server-power": (),
+    "hypervisor-lost": HEALTHY["cluster"]["hypervisor-lost"][2:],
+}
 
 
 @cache
@@ -124,6 +128,7 @@ def read_target(env):
         arbitrator=first[Role.NDB_MANAGEMENT],
         replicas={machine.name: 1 for machine in environment.with_role(Role.WORKER)},
         caches=environment.cache_machines,
+        has_nas=bool(environment.nfs.server),
     ).placed(environment, place_machines(environment))
     kubernetes = {"node_grace_s": 16, "node_monitor_s": 2, "heartbeat_s": 4} if is_redundant else {}
     timers = Timers(ndb_heartbeat_s=environment.ndb.heartbeat_interval_ms / 1000, nfs_grace_s=20, **kubernetes)
@@ -284,6 +289,8 @@ def run_healthy_scenarios(env):
     scenarios = []
     for template in list_scenarios(FEATURES):
         steps = {step.name for step in template.steps}
+        if "the site's files on the file server" in steps if load(env).nfs.server else needs_nas(template):
+            continue
         name = next((drill.name for drill in DRILLS.values() if drill.when in steps), None)
         finding = NOT_SELECTED if name else Finding(Verdict.PROVEN)
         if name in results:

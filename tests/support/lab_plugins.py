@@ -16,6 +16,7 @@ from provisioning.actions.site import NAMESPACE, site_pods
 from provisioning.clients.pods import execute
 from provisioning.clients.public import PublicHost
 from provisioning.clients.wordpress import WordPressClient
+from provisioning.nas.jobs import on_files
 from provisioning.session import Session
 from steps.site.wordpress import AS_SITE, FILES
 from tests.support.live_plugins import SCRIPTS, SiteWithPlugins
@@ -74,7 +75,8 @@ class LabSite(SiteWithPlugins):
         """Copy files and folders of `source` to a folder of the site, as an owner does on the file server."""
         environment = self.session.environment
         target = shlex.quote(f"{environment.nfs.export}/{folder}")
-        script = f"mkdir -p {target} && tar -C {target} --skip-old-files -xf - && chown -R www-data: {target}"
+        own = "true" if environment.nfs.server else f"chown -R www-data: {target}"
+        script = on_files(f"mkdir -p {target} && tar -C {target} --skip-old-files -xf - && {own}")
         archive = ("tar", "-C", str(source), "--exclude=.git", "-cf", "-", "--", *names)
         self.session.shell.pipe(archive, environment.with_role(Role.NFS)[0], script, timeout_s=TIMEOUT_S)
 

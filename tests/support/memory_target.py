@@ -993,6 +993,12 @@ class FakeCluster:
             status = SimpleNamespace(load_balancer=SimpleNamespace(ingress=ingress))
             return SimpleNamespace(items=[SimpleNamespace(metadata=SimpleNamespace(name="wordpress"), status=status)])
 
+        def read_volume(name: str, **_: Any) -> Any:
+            if not (volume := self._cluster.objects.get(("PersistentVolume", name))):
+                raise ApiException(404)
+            source, options = SimpleNamespace(**volume["spec"]["nfs"]), volume["spec"]["mountOptions"]
+            return SimpleNamespace(spec=SimpleNamespace(nfs=source, mount_options=options))
+
         def delete_node(name: str, **_: Any) -> None:
             self._cluster.nodes.remove(name)
 
@@ -1008,6 +1014,7 @@ class FakeCluster:
             list_namespaced_config_map=lambda *_, **__: SimpleNamespace(items=[]),
             read_namespaced_secret=read_secret,
             read_namespaced_service=read_service,
+            read_persistent_volume=read_volume,
             list_service_for_all_namespaces=list_services,
             list_node=lambda **_: SimpleNamespace(
                 items=[self._create_node(name) for name in sorted(self._cluster.nodes)]
@@ -1030,7 +1037,9 @@ class FakeCluster:
             counts: dict[str, Any] = {"ready_replicas": ready, "updated_replicas": replicas, "replicas": replicas}
             return SimpleNamespace(
                 metadata=SimpleNamespace(generation=1, annotations=None),
-                spec=SimpleNamespace(replicas=replicas),
+                spec=SimpleNamespace(
+                    replicas=replicas, template=SimpleNamespace(spec=SimpleNamespace(dns_config=None))
+                ),
                 status=SimpleNamespace(observed_generation=1, conditions=[], **counts),
             )
 

@@ -1,21 +1,16 @@
 """Customers of a WooCommerce shop, who order one item with cash on delivery."""
 
-import re
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from chaos.record.shoppers import NotOrdered, fill_cart, submit_order
 from common.poll import poll
 from load.workers.visit import path_of
 
-ADDRESS = {"first_name": "A", "last_name": "B", "country": "DE", "address_1": "C 1", "postcode": "10115", "city": "D"}
-NONCE = re.compile(r'name="(woocommerce-process-checkout-nonce)" value="(\w+)"')
+ADDRESS = {"country": "DE", "postcode": "10115"}
 TIMEOUT_S = 100  # as Cloudflare's
-
-
-class NotOrdered(Exception):
-    """The shop has shown an error."""
 
 
 @dataclass(frozen=True)
@@ -43,22 +38,13 @@ class Customer:
 
     def fill_cart(self) -> None:
         self.browser = self.site.open_browser()
-        self.browser.post(f"{self.site.url}/?wc-ajax=add_to_cart", {"product_id": self.product.id}, timeout=TIMEOUT_S)
-        page = self.browser.get(f"{self.site.url}{self.product.checkout}", timeout=TIMEOUT_S)
-        if not (nonce := NONCE.search(page.text)):
-            raise NotOrdered(f"no checkout form: HTTP {page.status_code}")
-        billing = ADDRESS | {"phone": "030 1", "email": self.email}
-        self.form = {f"billing_{name}": value for name, value in billing.items()}
-        self.form |= {nonce[1]: nonce[2], "payment_method": "cod"}
+        self.form = fill_cart(self.browser, self.site.url, self.product.id, self.product.checkout)
 
     def order(self, **fields) -> int:
         """Returns the number of the order that the shop has confirmed."""
+        form = self.form | {"payment_method": "cod"} | fields
         with self.browser:
-            response = self.browser.post(f"{self.site.url}/?wc-ajax=checkout", self.form | fields, timeout=TIMEOUT_S)
-        response.raise_for_status()
-        if response.json()["result"] != "success":
-            raise NotOrdered(" ".join(re.sub("<[^>]+>", "", response.json().get("messages", "")).split()))
-        return response.json()["order_id"]
+            return submit_order(self.browser, self.site.url, form, ADDRESS | {"email": self.email})
 
 
 def order_at_once(site, product: Product, count: int) -> list[int]:

@@ -277,8 +277,8 @@ MUTATIONS = (
     Mutation(
         "resolver-as-it-comes",
         ("A name that nobody answers holds no page up for long",),
-        "expected the resolver to give up within 10 s, found 20 s",
-        patch_pods('{"dnsConfig": null}', json.dumps({"dnsConfig": RESOLVER})),
+        "expected the resolver to give up within 10 s, found 40 s",
+        patch_pods('{"dnsConfig": {"options": null}}', json.dumps({"dnsConfig": RESOLVER})),
     ),
     Mutation(
         "stale-files-on-one-replica",

@@ -17,7 +17,7 @@ from itertools import cycle, islice
 from rich.console import Console
 
 from provisioning.report import ProgressPrinter
-from tests.sabotage.features import ROOT, SCENARIOS, WITH_CACHE
+from tests.sabotage.features import ROOT, SCENARIOS, WITH_CACHE, WITH_NAS
 from tests.sabotage.harness import PREPARATION_ERRORS, MutationHarness, ScenariosNotRun, prepare_harness
 from tests.sabotage.matrix import ACCEPTED_VERDICTS
 from tests.support.unfinished_run import PassedTests
@@ -59,7 +59,7 @@ LOADS = {"calm": calm, "busy": busy}
 def select_scenarios(tags: set[str], *, has_page_cache: bool = False) -> tuple[str, ...]:
     """Return the names of the scenarios with one of these tags: acceptance, disruptive, drill."""
     names = (name for name, its_tags in SCENARIOS.items() if its_tags & tags)
-    return tuple(name for name in names if has_page_cache or name not in WITH_CACHE)
+    return tuple(name for name in names if name not in WITH_NAS and (has_page_cache or name not in WITH_CACHE))
 
 
 def main() -> int:

@@ -1,0 +1,77 @@
+"""A drill's products and orders in a test shop. WooCommerce itself reads and deletes them, wherever it stores them."""
+
+import json
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from chaos.record.history import ORDER, SCARCE, SCARCE_STOCK, StoredItem
+from chaos.record.shoppers import MAIL_DOMAIN, Shoppers, digest_order
+from provisioning.action import ActionFailed
+from provisioning.actions.site import NAMESPACE, site_pods
+from provisioning.clients.pods import execute
+from provisioning.nas.jobs import AS_SITE
+from provisioning.php import read_code
+from provisioning.session import Session
+
+SCRIPT = Path(__file__).with_name("shop.php")
+RESULT = re.compile(r"^haproof result: (.*)$", re.MULTILINE)
+TIMEOUT_S = 600
+NAME = f"({SCARCE})?[0-9a-f]{{16}}"  # of a product or an order, after the prefix
+
+
+@dataclass(frozen=True)
+class Shop:
+    """The items whose names are `prefix`, a match of `run`, and NAME. Methods raise UNREACHABLE_ERRORS."""
+
+    session: Session
+    prefix: str
+    run: str = ""
+
+    def _call(self, action: str, *arguments: str) -> Any:
+        environment, cluster = self.session.environment, self.session.cluster
+        pods = (pod for pod in site_pods(cluster) if not pod.metadata.deletion_timestamp)
+        ready = [pod.metadata.name for pod in pods if any(one.ready for one in pod.status.container_statuses or ())]
+        if not ready:
+            raise ActionFailed("no replica is Ready")
+        host = environment.edge.public_host if environment.edge else str(environment.wordpress.vip)
+        words = ["php", "-r", read_code(SCRIPT), "--", host, action, self.prefix, self.run + NAME, *arguments]
+        done = execute(cluster.core, NAMESPACE, ready[0], [*AS_SITE.split(), *words], TIMEOUT_S)
+        if not (found := RESULT.search(done.stdout)):
+            raise ActionFailed(f"WooCommerce did not {action} the drill's orders", output=done.stdout + done.stderr)
+        if (result := json.loads(found[1])) is None:
+            raise ActionFailed("wordpress.test_shop is set, and WooCommerce is not active")
+        return result
+
+    def open(self) -> Shoppers:
+        """Create the products, and place a first order; returns the plan of the shoppers."""
+        environment, shop = self.session.environment, self._call("open", str(SCARCE_STOCK))
+        checkout, edge = urlsplit(shop.pop("checkout")), environment.edge
+        shoppers = Shoppers(
+            url=f"https://{edge.public_host}" if edge else f"http://{environment.wordpress.vip}",
+            resolve=str(edge.resolve) if edge and edge.resolve else None,
+            ca=edge.ca if edge else None,
+            checkout=checkout._replace(scheme="", netloc="").geturl(),
+            prefix=self.prefix,
+            **shop,
+        )
+        if error := shoppers.try_order():
+            raise ActionFailed(f"the test shop takes no order of a guest: {error}")
+        return shoppers
+
+    def read(self) -> list[StoredItem]:
+        """Each order that exists, also an incomplete one."""
+        return [
+            StoredItem(
+                item_type=ORDER,
+                name=email.removeprefix(self.prefix).removesuffix(f"@{MAIL_DOMAIN}"),
+                digest=digest_order(number, lines, is_paid=is_paid),
+            )
+            for email, number, is_paid, lines in self._call("read")
+        ]
+
+    def delete(self) -> None:
+        """Delete the orders and the products."""
+        self._call("delete")

@@ -1,0 +1,133 @@
+"""Shoppers order in WooCommerce during a drill. Each submission has an e-mail address of its own, which names it."""
+
+import hashlib
+import json
+import re
+import secrets
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from urllib.parse import urlsplit
+
+import requests
+from pydantic import BaseModel, ConfigDict
+
+from chaos.record.browser import HEADERS, list_files
+from chaos.record.editor_ports import use_editor_ports
+from chaos.record.history import ORDER, SCARCE, SCARCE_STOCK, WriteResult
+from chaos.timers import EDITOR_TIMEOUT_S
+from provisioning.clients.public import PublicHost
+
+SHOPPERS = 3
+ORDER_INTERVAL_S, RETRY_AFTER_S = 12.0, 1.0
+MAIL_DOMAIN = "example.org"  # it accepts no mail (RFC 7505)
+CUSTOMER = {"first_name": "Drill", "last_name": "haproof", "address_1": "Test 1", "city": "Test", "phone": "030 1"}
+NONCE = re.compile(r'name="(woocommerce-process-checkout-nonce)" value="(\w+)"')
+
+
+class NotOrdered(Exception):
+    """The shop has refused, and says why."""
+
+
+def digest_order(number: int, lines: Sequence[Sequence[int]], *, is_paid: bool = True) -> str:
+    """Of an order with its products and their quantities."""
+    return hashlib.sha256(json.dumps([number, lines, is_paid]).encode()).hexdigest()
+
+
+def fill_cart(browser: requests.Session, url: str, product: int, checkout: str) -> dict[str, str]:
+    """Add a product, and load the checkout with its files; returns the form's own fields.
+
+    Raises NotOrdered and RequestException.
+    """
+    added = browser.post(f"{url}/?wc-ajax=add_to_cart", {"product_id": product}, timeout=EDITOR_TIMEOUT_S)
+    added.raise_for_status()
+    if added.json().get("error"):
+        raise NotOrdered("the product cannot be added to the cart")
+    page = browser.get(f"{url}{checkout}", timeout=EDITOR_TIMEOUT_S)
+    page.raise_for_status()
+    if not (nonce := NONCE.search(page.text)):
+        raise NotOrdered("the checkout has no form")
+    for file in list_files(urlsplit(url).netloc, checkout, page.content):
+        browser.get(f"{url}{file}", timeout=EDITOR_TIMEOUT_S).raise_for_status()
+    return {nonce[1]: nonce[2], "terms-field": "1", "terms": "on"}
+
+
+def submit_order(browser: requests.Session, url: str, form: Mapping[str, object], billing: Mapping[str, str]) -> int:
+    """Returns the number of the order that the shop has confirmed; raises NotOrdered and RequestException."""
+    fields = {**form, **{f"billing_{name}": value for name, value in {**CUSTOMER, **billing}.items()}}
+    response = browser.post(f"{url}/?wc-ajax=checkout", fields, timeout=EDITOR_TIMEOUT_S)
+    response.raise_for_status()
+    result = response.json()
+    if result["result"] != "success":
+        raise NotOrdered(" ".join(re.sub("<[^>]+>", "", result.get("messages", "")).split()))
+    # An order without payment has its number only in the address of the confirmation.
+    number = result.get("order_id") or re.findall(r"(\d+)/?[?&]key=", result["redirect"])[0]
+    return int(number)
+
+
+class Shoppers(BaseModel):
+    """They come through the public host, if there is one; `resolve` and `ca` are as in `[edge]`."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+    url: str
+    resolve: str | None = None
+    ca: str | None = None
+    checkout: str
+    product: int
+    scarce_product: int
+    address: dict[str, str]
+    prefix: str
+    interval_s: float = ORDER_INTERVAL_S
+
+    def shop(self, number: int, record: Callable[[WriteResult], None], stop: threading.Event) -> None:
+        """Order once per interval until `stop`, and again soon after an error.
+
+        Shoppers take turns. Only an outage makes them order at the same time, so they then want the scarce product.
+        """
+        due_s = time.monotonic() + number * self.interval_s / SHOPPERS
+        wants_scarce, is_sold_out = number < SCARCE_STOCK - 1, False
+        while not stop.wait(max(0.0, due_s - time.monotonic())):
+            order, is_refused = self._order(f"shopper {number + 1}", due_s, is_scarce=wants_scarce)
+            record(order)
+            if wants_scarce and is_refused:
+                is_sold_out, due_s = True, order.ended_s
+            else:
+                due_s = order.ended_s + RETRY_AFTER_S if order.error else max(due_s + self.interval_s, order.ended_s)
+            wants_scarce = bool(order.error) and not is_sold_out
+
+    def try_order(self) -> str:
+        """Why the shop takes no order even now; empty if it has taken one."""
+        return self._order("", time.monotonic(), is_scarce=False)[0].error
+
+    def _open_browser(self) -> requests.Session:
+        if self.url.startswith("https:"):
+            browser = PublicHost(urlsplit(self.url).netloc, self.resolve, self.ca).session()
+        else:
+            browser = requests.Session()
+            browser.trust_env = False
+            use_editor_ports(browser)
+        browser.headers.update(HEADERS)
+        return browser
+
+    def _order(self, shopper: str, due_s: float, *, is_scarce: bool) -> tuple[WriteResult, bool]:
+        """The result, and whether the shop has refused the order."""
+        name, product = SCARCE * is_scarce + secrets.token_hex(8), self.scarce_product if is_scarce else self.product
+        digest, failure, started_s = "", None, time.monotonic()
+        try:
+            with self._open_browser() as browser:
+                form = fill_cart(browser, self.url, product, self.checkout)
+                billing = {**self.address, "email": f"{self.prefix}{name}@{MAIL_DOMAIN}"}
+                digest = digest_order(submit_order(browser, self.url, form, billing), [[product, 1]])
+        except Exception as error:  # noqa: BLE001 - any error is a failed order, and is recorded
+            failure = error
+        result = WriteResult(
+            item_type=ORDER,
+            name=name,
+            digest=digest,
+            intended_s=due_s,
+            started_s=started_s,
+            ended_s=time.monotonic(),
+            error=f"{type(failure).__name__}: {failure}" if failure else "",
+            machine=shopper,
+        )
+        return result, isinstance(failure, NotOrdered)

@@ -1,0 +1,94 @@
+"""Shoppers order on the lab's `nas` while each host is lost: `make long SUITE=nas-shop PLUGINS=FOLDER`."""
+
+import json
+import os
+from contextlib import contextmanager
+
+import pytest
+
+from certificate.waits import SHOPPERS, describe_waits
+from chaos.state import TargetState
+from provisioning.session import open_session
+from tests.plugins.test_real_plugins import FOLDER, list_plugins
+from tests.support.lab_nas import find_site
+from tests.support.lab_plugins import LabSite
+from tests.support.live_lab import run_haproof, run_module, wait_until_healthy
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.nas,
+    pytest.mark.skipif(not FOLDER, reason="needs a folder: make long SUITE=nas-shop PLUGINS=FOLDER"),
+]
+DESIGN = os.environ.get("HAPROOF_DESIGN", "nas")
+# Must-use plugins that act on the third order, after the shop has stored it.
+ON_THIRD_ORDER = """<?php
+add_action('woocommerce_payment_complete', function ($id) {{
+    update_option('sabotage_{name}', $count = get_option('sabotage_{name}', 0) + 1, false);
+    $count == 3 && register_shutdown_function(function () use ($id) {{ $order = wc_get_order($id); {code} }});
+}});
+"""
+DOUBLE = "$copy = wc_create_order(); $copy->set_address($order->get_address()); $copy->save();"
+MUTATIONS = {
+    "lost": ("$order->delete(true);", "writes (order) acknowledged and lost"),
+    "doubled": (DOUBLE, "writes (order) found twice"),
+}
+
+
+@pytest.fixture(scope="module")
+def env(tmp_path_factory):
+    session = open_session(DESIGN)
+    LabSite(session).install([plugin for plugin in list_plugins() if plugin.name == "woocommerce"])
+    file = tmp_path_factory.mktemp("shop") / "shop.toml"
+    file.write_text(f"extends = [{json.dumps(DESIGN)}]\n[wordpress]\ntest_shop = true\n")
+    return str(file)
+
+
+def run_drill(env, name, folder):
+    run_module("haproof", "chaos", "run", name, "--env", env, "--chaos", "nas", "--out", str(folder))
+    (file,) = folder.rglob("verdict.json")
+    return json.loads(file.read_text())
+
+
+@contextmanager
+def add_plugin(env, text):
+    file = find_site(open_session(env)) / "wp-content/mu-plugins/sabotage.php"
+    file.write_text(text)
+    try:
+        yield
+    finally:
+        file.unlink()
+
+
+def test_shoppers_outlive_each_host(env, tmp_path, say):
+    drill = run_drill(env, "hypervisor-lost", tmp_path)
+    for line in describe_waits(drill["waits"]):
+        say(line)
+    assert drill["verdict"] == "proven", drill["reason"]
+    assert drill["writes"]["order"]["acknowledged"] > 30
+    assert {wait["subject"] for wait in drill["waits"] if wait["people"] == SHOPPERS} == {"pve", "pve2", "pve3"}
+    assert [wait for wait in drill["waits"] if wait["seconds"] > 15] == []
+
+
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_wrong_order_fails_a_drill(env, name, tmp_path):
+    code, reason = MUTATIONS[name]
+    with add_plugin(env, ON_THIRD_ORDER.format(name=name, code=code)):
+        drill = run_drill(env, "replica-deleted", tmp_path)
+    assert (drill["verdict"], reason in drill["reason"]) == ("refuted", True), drill["reason"]
+
+
+def test_readers_get_cached_pages_without_the_nas(env):
+    session = open_session(env)
+    wait_until_healthy(session)
+    assert set(TargetState(session).readers().values()) == {"healthy"}
+    assert run_module("lab", "nas", "off") == 0
+    try:
+        status = " ".join(run_haproof("status", "--env", env).stdout.split())
+        readers = TargetState(session).readers()
+    finally:
+        assert run_module("lab", "nas", "on") == 0
+    assert status.startswith("The site is down, apart from cached pages: the NAS at 172.31.0.5 does not respond."), (
+        status
+    )
+    assert set(readers.values()) == {"healthy"}
+    wait_until_healthy(session)
