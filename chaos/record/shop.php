@@ -1,8 +1,8 @@
 <?php
 /** Opens, reads or deletes a drill's part of a WooCommerce shop: HOST open|read|delete PREFIX PATTERN [STOCK]. */
 
-[, $host, $action, $prefix, $pattern] = $argv;
-$_SERVER = ['HTTP_HOST' => $host, 'SERVER_NAME' => $host, 'REMOTE_ADDR' => '127.0.0.1', 'REQUEST_URI' => '/'] + $_SERVER;
+$_SERVER = ['HTTP_HOST' => $argv[1], 'SERVER_NAME' => $argv[1]] + $_SERVER;
+$_SERVER = ['REMOTE_ADDR' => '127.0.0.1', 'REQUEST_URI' => '/'] + $_SERVER;
 require '/var/www/html/wp-load.php';
 
 /** Hidden from the catalogue, and free: an order then needs no method of payment or shipping, and moves no money. */
@@ -69,13 +69,11 @@ function haproof_delete(string $prefix, string $pattern): bool
     return true;
 }
 
-if (!function_exists('wc_get_orders')) {
-    $result = null;
-} elseif ($action === 'open') {
-    $result = haproof_open_shop($prefix, (int) $argv[5]);
-} elseif ($action === 'read') {
-    $result = array_map('haproof_describe_order', haproof_list_orders($prefix, $pattern));
-} else {
-    $result = haproof_delete($prefix, $pattern);
-}
+// Only now: WordPress and plugins overwrite global variables.
+[, , $action, $prefix, $pattern] = $argv;
+$result = !function_exists('wc_get_orders') ? null : match ($action) {
+    'open' => haproof_open_shop($prefix, (int) $argv[5]),
+    'read' => array_map('haproof_describe_order', haproof_list_orders($prefix, $pattern)),
+    'delete' => haproof_delete($prefix, $pattern),
+};
 echo "\nhaproof result: ", json_encode($result), "\n";

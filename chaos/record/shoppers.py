@@ -19,7 +19,7 @@ from chaos.timers import EDITOR_TIMEOUT_S
 from provisioning.clients.public import PublicHost
 
 SHOPPERS = 3
-ORDER_INTERVAL_S, RETRY_AFTER_S = 12.0, 1.0
+ORDER_INTERVAL_S, RETRY_AFTER_S = 6.0, 1.0
 MAIL_DOMAIN = "example.org"  # it accepts no mail (RFC 7505)
 CUSTOMER = {"first_name": "Drill", "last_name": "haproof", "address_1": "Test 1", "city": "Test", "phone": "030 1"}
 NONCE = re.compile(r'name="(woocommerce-process-checkout-nonce)" value="(\w+)"')
