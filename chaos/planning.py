@@ -181,6 +181,9 @@ def forecast_gaps(environment: Environment, drills: Collection[Drill] = ()) -> l
 def _list_gaps(environment: Environment, drill: Drill) -> Iterator[DrillGap]:
     """Raises TargetUnavailable."""
     roles, chaos = _assume_roles(environment), environment.chaos
+    for step in drill.steps:
+        if why := get_kind(step.fault).explain_absence(environment):
+            raise TargetUnavailable(why)
     hits_host = any(get_kind(step.fault).hits_host for step in drill.steps)
     if hits_host and not roles.hosts:
         raise TargetUnavailable("the target has one hypervisor")

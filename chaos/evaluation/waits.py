@@ -47,7 +47,7 @@ def measure_waits(history: History, faults: Sequence[InjectedFault]) -> tuple[Wa
     by_person: dict[tuple[str, str], list[WriteResult]] = {}
     for write in history.select(WriteResult):
         if write.item_type in PEOPLE:
-            by_person.setdefault((write.item_type, write.machine), []).append(write)
+            by_person.setdefault((write.item_type, write.shopper), []).append(write)
     spans = [(PEOPLE[kind], *span) for (kind, _), writes in by_person.items() for span in _list_spans(writes)]
     disturbances, waits = find_disturbances(history, faults), []
     for group, next_s in group_rounds(faults):

@@ -20,7 +20,7 @@ from chaos.faults import hosts, scripts
 from chaos.faults.selection import suggest_names
 from common import background
 from common.poll import DeadlineExceeded, NotYet, poll
-from environments.model import Machine
+from environments.model import Environment, Machine
 from environments.placement import select_managed
 from environments.target import Target, get_hosts
 from existing.cluster.session import AnySession, SiteSession
@@ -77,6 +77,10 @@ class FaultKind:
     def affected_machines(self, target: FaultTarget) -> tuple[Machine, ...]:
         """The machines on which something must be undone."""
         return ()
+
+    def explain_absence(self, environment: Target) -> str:
+        """Why a target with this file lacks what the fault hits; empty if it may have that."""
+        return ""
 
     def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
         """Why the fault cannot be injected into this machine; empty if it can."""
@@ -207,7 +211,7 @@ class ShellFault(FaultKind):
 
     def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
         """The first line that `precheck` prints on the machine."""
-        return self._read_line(session, machine, self.precheck)
+        return self.explain_absence(session.environment) or self._read_line(session, machine, self.precheck)
 
     def inject_all(self, session: AnySession, targets: Sequence[FaultTarget]) -> None:
         """A machine has one filter, so a peer of several targets gets one for all of them."""
@@ -284,25 +288,24 @@ class FilterFault(ShellFault):
         return f"on {machine.name}: {scripts.REMOVE_FILTER}"
 
 
-def _has_nas(session: AnySession) -> bool:
-    return not isinstance(session, SiteSession) and session.environment.nfs.server is not None
+def _has_nas(environment: Target) -> bool:
+    return isinstance(environment, Environment) and environment.nfs.server is not None
 
 
 class NasFault(FilterFault):
     """A machine gets no packets from the NAS. The NAS itself is not touched."""
 
-    def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
-        """Also that there is no NAS."""
-        return super().unsupported_reason(session, machine) if _has_nas(session) else "the file has no nfs.server"
+    def explain_absence(self, environment: Target) -> str:
+        """There may be no NAS."""
+        return "" if _has_nas(environment) else "the file has no nfs.server"
 
 
 class FileServerFault(ShellFault):
     """A fault of the file server's export, or of its NFS server."""
 
-    def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
+    def explain_absence(self, environment: Target) -> str:
         """With a NAS, it has neither."""
-        on_nas = "the site's files are on a NAS, which no drill fills or stops"
-        return on_nas if _has_nas(session) else super().unsupported_reason(session, machine)
+        return "the site's files are on a NAS, which no drill fills or stops" if _has_nas(environment) else ""
 
 
 @dataclass(frozen=True)

@@ -93,8 +93,8 @@ class ProbeResult(Event):
 class WriteResult(Event):
     """One write: its name, its content's digest, and whether it was acknowledged.
 
-    `machine` is the SQL node, for a row that was not sent to the database's usual address. For an order, it
-    is the shopper.
+    `machine` is the SQL node, for a row that was not sent to the database's usual address.
+    `shopper` has placed an order.
     """
 
     kind: Literal["write"] = "write"
@@ -106,6 +106,7 @@ class WriteResult(Event):
     ended_s: float
     error: str = ""
     machine: str = ""
+    shopper: str = ""
 
     @property
     def as_probe(self) -> ProbeResult:

@@ -128,6 +128,6 @@ class Shoppers(BaseModel):
             started_s=started_s,
             ended_s=time.monotonic(),
             error=f"{type(failure).__name__}: {failure}" if failure else "",
-            machine=shopper,
+            shopper=shopper,
         )
         return result, isinstance(failure, NotOrdered)

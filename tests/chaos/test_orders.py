@@ -20,7 +20,7 @@ EDITORS = ("write/post", "write/upload")
 
 def order(name, at_s, took_s=2.0, *, error="", copies=1, stored="whole", shopper="shopper 1"):
     times = {"intended_s": at_s, "started_s": at_s, "ended_s": at_s + took_s}
-    attempt = WriteResult(item_type=ORDER, name=name, digest="whole", error=error, machine=shopper, **times)
+    attempt = WriteResult(item_type=ORDER, name=name, digest="whole", error=error, shopper=shopper, **times)
     return [attempt, *[StoredItem(item_type=ORDER, name=name, digest=stored)] * copies]
 
 
@@ -63,6 +63,7 @@ def test_wait_counts_from_the_cut_through_all_attempts_of_one_shopper(wait_s, ho
         "hypervisor-lost",
     )
     assert f"Longest wait without pve2: shoppers {wait_s} s, editors" in format_result(history, result)
+    assert "Split" not in format_result(history, result)
     assert json.loads(json.dumps(build_verdict(history, result)))["waits"][0]["subject"] == "pve2"
     if holds:
         people_go_on(result)

@@ -7,6 +7,8 @@ import pytest
 
 from certificate.limits import describe_nas, find_design_limits, mark_unbuilt
 from certificate.promises import Promise
+from chaos.drills import DRILLS
+from chaos.planning import forecast_gaps
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from provisioning.actions.site import create_manifests
 from provisioning.backup.settings import create_backup_files
@@ -186,3 +188,9 @@ def test_export_of_the_site_has_its_machines_and_no_others():
     exported_to_nodes({"/mnt/tank": ["*"]}, NAS)
     with pytest.raises(AssertionError, match=r"Kubernetes nodes only, found \*"):
         exported_to_no_other_machine({"/mnt/tank": ["*"]}, NAS)
+
+
+@pytest.mark.parametrize(("env", "left_out"), [("nas", "export-full"), ("cluster", "nas-unreachable")])
+def test_nights_leave_out_the_drill_of_the_place_that_has_no_files(env, left_out):
+    drills = [DRILLS["export-full"], DRILLS["nas-unreachable"]]
+    assert [gap.drill for gap in forecast_gaps(load_environment(find_environment(env)), drills)] == [left_out]
