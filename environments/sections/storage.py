@@ -96,6 +96,11 @@ class Nfs(Section):
     def _has_no_final_slash(cls, value: Any) -> Any:
         return (value.rstrip("/") or value[:1]) if isinstance(value, str) else value
 
+    @field_validator("version", mode="before")
+    @classmethod
+    def _may_be_a_number(cls, value: Any) -> Any:
+        return str(value) if isinstance(value, int | float) else value
+
     @model_validator(mode="after")
     def _names_a_whole_export(self) -> Self:
         if (self.server is None) is not (self.path is None):

@@ -59,6 +59,11 @@ def test_each_new_folder_is_another_one_in_the_declared_export(tmp_path, path):
     assert not Place.of_file_server(environment).is_declared(environment)
 
 
+@pytest.mark.parametrize("version", ["3", "4.1"])
+def test_version_may_be_a_number(tmp_path, version):
+    assert load(tmp_path, f'nfs = {{ server = "192.0.2.9", path = "/a", version = {version} }}').nfs.version == version
+
+
 def test_volume_and_resolver_follow_the_place_and_the_workers():
     _, volume, _, deployment = create_manifests(NAS, "1", PLACE, ["192.0.2.53"])
     assert volume["spec"]["nfs"] == {"server": PLACE.server, "path": PLACE.path}
