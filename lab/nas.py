@@ -52,8 +52,10 @@ EXPORT {{{{
     CLIENT {{{{ Protocols = 3; Access_Type = RW; {{settings}} }}}}
 }}}}
 """
-# The arguments are the system's folder, the mounted disk, and the configuration.
+# The arguments are the system's folder, the mounted disk, the configuration, and the folder with the guests' roots.
+# A new namespace has copies of those mounts, and a guest neither stops nor starts while its disk is mounted anywhere.
 BOOT = f"""set -e
+for root in "$4"/*; do ! mountpoint -q "$root" || umount --lazy "$root"; done
 mount --bind "$1" "$1"
 cd "$1"
 for folder in mnt run tmp var/lib/nfs; do mount -t tmpfs tmpfs $folder; done
@@ -72,6 +74,7 @@ class Nas:
     def __init__(self, paths: Paths) -> None:
         self._folder, self._run = paths.state / FOLDER, paths.run / FOLDER
         self._disk, self._settings = GuestDisk(self._folder / "disk.raw"), self._folder / "settings.json"
+        self._roots = paths.guest_roots
         self._cgroup = Cgroup(paths.run.name).child(FOLDER)
         self._server: Child | None = None
         self._network: int | None = None
@@ -154,7 +157,7 @@ class Nas:
         alone = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
         # It waits until it is in its cgroup, so that all its processes are.
         joined = f'until grep -q {self._cgroup.name}$ /proc/self/cgroup; do sleep 0.1; done; exec "$@"'
-        boot = ("sh", "-c", BOOT, "-", settings["system"], str(disk), str(config))
+        boot = ("sh", "-c", BOOT, "-", settings["system"], str(disk), str(config), str(self._roots))
         self._server = Child("nas", ["sh", "-c", joined, "-", *enter, *alone, *boot], adopt=self._adopt)
         self._server.start()
         poll("the NAS", lambda: ":2049 " in run(*enter, "ss", "-Hltn"), timeout_s=60, interval_s=0.1)

@@ -18,6 +18,11 @@ class Paths:
     run: Path
     cache: Path
 
+    @property
+    def guest_roots(self) -> Path:
+        """The folder with a mount point for the root disk of each running container."""
+        return self.run / "roots"
+
     @classmethod
     def default(cls) -> "Paths":
         """Read HAPROOF_LAB_STATE, HAPROOF_LAB_RUN and XDG_CACHE_HOME, with machine-wide defaults.

@@ -36,6 +36,7 @@ class LxcDriver(BaseDriver):
     def __init__(self, paths: Paths, lxcfs: Path | None = None, ca_certificate: Path | None = None) -> None:
         super().__init__(paths)
         self._run = paths.run
+        self._roots = paths.guest_roots
         self._lxc = paths.run / "lxc"
         self._lxcfs = lxcfs
         self._ca_certificate = ca_certificate
@@ -167,7 +168,7 @@ class LxcDriver(BaseDriver):
 
     def _root(self, vmid: int) -> Path:
         """The mount point of the guest's root disk."""
-        return self._run / "roots" / str(vmid)
+        return self._roots / str(vmid)
 
     def _set_up(self, spec: GuestSpec, folder: GuestFolder, root: Path) -> None:
         """Configure the mounted root file system, and write the script that connects the NICs."""
