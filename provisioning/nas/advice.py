@@ -75,9 +75,11 @@ MOUNT_ERRORS = {
     "lock": r"rpc\.statd",
     "version": r"NFS version|[Pp]rotocol not supported|[Pp]rogram not registered|version mismatch",
     "denied": r"access denied|Permission denied|No such file or directory|Operation not permitted",
+    # A mount that waits too long is killed, with at most a word from the shell.
+    "silent": r"[Tt]imed out|No route to host|Connection refused|is unreachable|Host is down|\A\s*(Killed\s*)?\Z",
 }
 
 
-def classify_mount_error(output: str) -> str:
-    """The key in ADVICE for what a failed mount has printed."""
-    return next((key for key, pattern in MOUNT_ERRORS.items() if re.search(pattern, output)), "silent")
+def classify_mount_error(output: str) -> str | None:
+    """The key in ADVICE for what a failed mount has printed; None if that is not known to be the fault of the NAS."""
+    return next((key for key, pattern in MOUNT_ERRORS.items() if re.search(pattern, output)), None)

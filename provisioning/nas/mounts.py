@@ -51,7 +51,8 @@ def run_mounted(
     result = shell.run(machine, create_mounted_script(mounts, script, options), timeout_s=timeout_s)
     if found := PROBLEM.search(result.stdout):
         problem = classify_mount_error(result.stderr) if found[1] == "mount" else found[1]
-        raise ExportUnfit(problem, found[2] or next(iter(mounts.values())).server, machine, result.stderr)
+        if problem:
+            raise ExportUnfit(problem, found[2] or next(iter(mounts.values())).server, machine, result.stderr)
     if result.exit_code:
         *earlier, last = result.stderr.strip().splitlines() or [f"a command failed with exit code {result.exit_code}"]
         raise ActionFailed(last, machine=machine.name, output="\n".join(earlier))

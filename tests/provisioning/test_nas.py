@@ -105,12 +105,28 @@ def test_nas_is_the_one_limit_of_its_design():
         ("mount.nfs: rpc.statd is not running but is required for remote locking.", "lock"),
         ("mount.nfs: Connection timed out", "silent"),
         ("mount.nfs: No route to host", "silent"),
+        ("mount.nfs: Connection refused", "silent"),
+        ("mount.nfs4: Network is unreachable", "silent"),
+        ("Killed\n", "silent"),
         ("", "silent"),
     ],
 )
 def test_error_of_a_mount_leads_to_a_setting(message, problem):
     assert classify_mount_error(message) == problem
     assert max(map(len, ADVICE[problem].describe("the NAS at 192.168.100.200").splitlines())) <= 80
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        "mount: /mnt: bad option; for several filesystems (e.g. nfs, cifs) you might need a /sbin/mount.<type> helper",
+        "mount.nfs4: No such device",
+        "mount.nfs: Stale file handle",
+        "mount.nfs: an incorrect mount option was specified",
+    ],
+)
+def test_unknown_error_of_a_mount_gets_no_advice(message):
+    assert classify_mount_error(message) is None
 
 
 @pytest.mark.parametrize(
