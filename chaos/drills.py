@@ -329,7 +329,7 @@ DRILLS: Mapping[str, Drill] = {
         Drill(
             "nas-unreachable",
             "the workers cannot reach the NAS for half a minute",
-            (FaultStep("NAS unreachable", "worker", 30, count=-1),),
+            (FaultStep("NAS partition", "worker", 30, count=-1),),
             nas_budgets,
         ),
         Drill(

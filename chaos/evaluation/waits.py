@@ -36,7 +36,7 @@ class Wait:
         if self.is_over and self.seconds <= limit_s:
             return Finding(Verdict.PROVEN)
         waited = f"{'' if self.is_over else 'at least '}{self.seconds:.1f} s"
-        reason = f"without {self.subject}, {self.people} waited {waited}; expected at most {limit_s:g} s"
+        reason = f"after the fault at {self.subject}, {self.people} waited {waited}; expected at most {limit_s:g} s"
         if self.doubt:
             return Finding(Verdict.INCONCLUSIVE, f"{reason}; but {self.doubt}")
         return Finding(Verdict.REFUTED if self.seconds > limit_s else Verdict.INCONCLUSIVE, reason)

@@ -513,7 +513,7 @@ KINDS: Mapping[str, FaultKind] = {
         HangFault("hang", lambda hypervisor, machine: hypervisor.suspend(machine.vmid), _resume),
         HypervisorFault("reboot", lambda hypervisor, machine: hypervisor.reboot(machine.vmid), _start),
         *NETWORK_FAULTS,
-        _packet_filter("NAS unreachable", f"ip saddr {scripts.NAS} counter drop", kind=NasFault),
+        _packet_filter("NAS partition", f"ip saddr {scripts.NAS} counter drop", kind=NasFault),
         *_list_process_faults(),
         HostFault("hypervisor lost", takes_down=True),
         MaintenanceFault("hypervisor emptied"),

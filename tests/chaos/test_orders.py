@@ -62,19 +62,21 @@ def test_wait_counts_from_the_cut_through_all_attempts_of_one_shopper(wait_s, ho
         ],
         "hypervisor-lost",
     )
-    assert f"Longest wait without pve2: shoppers {wait_s} s, editors" in format_result(history, result)
+    assert f"Longest wait after the fault at pve2: shoppers {wait_s} s, editors" in format_result(history, result)
     assert "Split" not in format_result(history, result)
     assert json.loads(json.dumps(build_verdict(history, result)))["waits"][0]["subject"] == "pve2"
     if holds:
         people_go_on(result)
     else:
-        with pytest.raises(AssertionError, match=r"without pve2, shoppers waited 15\.1 s; expected at most 15 s"):
+        with pytest.raises(
+            AssertionError, match=r"after the fault at pve2, shoppers waited 15\.1 s; expected at most 15 s"
+        ):
             people_go_on(result)
 
 
 def test_editors_stand_in_and_a_wait_without_an_end_is_not_known_to_be_short():
     _, result = judge(lambda _: [], "hypervisor-lost", (Loss(EDITORS, 0.1, 20, how="wait", number=2),))
-    with pytest.raises(AssertionError, match="without pve, editors waited"):
+    with pytest.raises(AssertionError, match="after the fault at pve, editors waited"):
         people_go_on(result)
     _, result = judge(lambda cut_s: [order("a", cut_s + 1, error="503", copies=0)])
     with pytest.raises(Inconclusive, match=r"at least 2\.0 s"):
