@@ -167,7 +167,8 @@ def list_losses_past(limit, drill):
         yield "share", [Loss(service, fault_s, min(limit.share_exempt_s + 30 * interval_s, hold_s - fault_s))]
 
 
-DESIGNS_OF = {"hypervisor-partition": ("cluster",), "sql-one-way-partition": ("ha",)}  # others lack what they hit
+# Other designs lack what these drills hit.
+DESIGNS_OF = {"hypervisor-partition": ("cluster",), "sql-one-way-partition": ("ha",), "nas-unreachable": ("nas",)}
 
 
 @pytest.mark.parametrize(("name", "env"), [(one, env) for one in DRILLS for env in DESIGNS_OF.get(one, ENVIRONMENTS)])

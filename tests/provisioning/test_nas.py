@@ -10,6 +10,7 @@ from certificate.promises import Promise
 from chaos.drills import DRILLS
 from chaos.planning import forecast_gaps
 from environments.load import EnvironmentInvalid, find_environment, load_environment
+from environments.secret import SecretRef
 from provisioning.actions.site import create_manifests
 from provisioning.backup.settings import create_backup_files
 from provisioning.nas import copying, folder
@@ -70,7 +71,8 @@ def test_volume_and_resolver_follow_the_place_and_the_workers():
     assert deployment["spec"]["template"]["spec"]["dnsConfig"]["nameservers"] == ["192.0.2.53"]
 
 
-def test_job_does_not_run_without_the_mount(tmp_path):
+def test_job_does_not_run_without_the_mount(tmp_path, monkeypatch):
+    monkeypatch.setattr(SecretRef, "reveal", lambda _: "password")
     script = create_client_files(NAS, PLACE)[RUN_ON_FILES]
     done = subprocess.run(
         ["sh", "-c", script, "-", "touch", tmp_path / "ran"], capture_output=True, text=True, check=False
