@@ -52,7 +52,9 @@ class NameServersApplied:
 
     def apply(self) -> None:
         """Restart them in parallel, and wait for cloud-init; raises ActionFailed."""
-        in_parallel(self._list_outdated(), self._restart)
+        outdated = self._list_outdated()
+        in_parallel(outdated, self._restart)
+        self.survey.refresh(outdated)
 
     def _restart(self, machine: Machine) -> None:
         shell = self.survey.shell

@@ -55,10 +55,10 @@ READ = rf"""
     test "$export" && row export "$export"
     test "$export" && find "$export/wp-content/uploads" -type f -print -quit 2>/dev/null | sed "s/^/upload\t/"
     test -e {MAINTENANCE_LOCK} && ! flock --nonblock --shared {MAINTENANCE_LOCK} true && row busy yes
-    cd /etc/kubernetes 2>/dev/null || exit 0
-    dpkg-query --show kubelet 2>/dev/null | sed -n "s/^kubelet\t\([0-9]*\.[0-9]*\).*/kubelet version\t\1/p"
     cat /run/systemd/resolve/resolv.conf /etc/resolv.conf 2>/dev/null |
         sed -n "/^nameserver *127\./d; s/^nameserver *\([0-9.]*\) *$/name server\t\1/p"
+    cd /etc/kubernetes 2>/dev/null || exit 0
+    dpkg-query --show kubelet 2>/dev/null | sed -n "s/^kubelet\t\([0-9]*\.[0-9]*\).*/kubelet version\t\1/p"
     ls {UPGRADING} 2>/dev/null | sed "s/^/upgrading\t/"
     sed -n "s|^ *server: https://\(.*\):6443|endpoint\t\1|p" kubelet.conf 2>/dev/null
     cd manifests 2>/dev/null || exit 0
