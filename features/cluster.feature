@@ -4,7 +4,7 @@ Feature: The Kubernetes cluster
   leaves the site available. P8: nobody else joins. P13: the design scales out. What can be seen while nothing fails:
   both sorts are whole, nothing that all need is on one machine, and Pods on different workers reach each other.
 
-  Rule: There are two masters, and both keep the cluster's memory
+  Rule: There are several masters, and each has a member of etcd
 
     @acceptance @P1
     Scenario: Every control plane is Ready
@@ -60,10 +60,10 @@ Feature: The Kubernetes cluster
     Scenario: The cluster's names outlive any one machine
       Then Ready Pods on several machines answer for the cluster's names
 
-  Rule: The cluster grows when its owner wants it, and at nobody else's wish
+  Rule: Only the owner can add nodes
 
     @acceptance @P8
-    Scenario: What nodes join by comes to an end
+    Scenario: Tokens for joining the cluster expire
       Then every token that nodes join by expires within a day
       And no certificates for further masters outlive their token
 

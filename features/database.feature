@@ -94,5 +94,5 @@ Feature: The database
       Then it is turned away
 
     @acceptance @P11
-    Scenario: Root is root on the machine only
+    Scenario: The database's root logs in only from its own machine
       Then the database's root can log in from the SQL node itself only

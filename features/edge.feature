@@ -10,13 +10,13 @@ Feature: The public side
       Then the public host shows the site's front page to anybody
 
     @acceptance @P9
-    Scenario: No public answer tells an address of the origin
+    Scenario: No public response contains an address of the origin
       Given an editor who is logged in at the virtual address
       And a post and an image of the editor's
       Then no address of the target shows in what the public side answers
 
     @acceptance @P9
-    Scenario: The connector dials out and takes no calls
+    Scenario: The connector accepts no incoming connections
       Then the connector's machine listens on no port but that of its administration
 
     @acceptance @P9
@@ -150,5 +150,5 @@ Feature: The public side
       Then the connector's machine reaches it and a machine that is no client does not
 
     @acceptance @P9 @P10
-    Scenario: What stands before the site is Cloudflare's own
+    Scenario: The service and the connector are Cloudflare's own
       Then the service and the connector are Cloudflare's own

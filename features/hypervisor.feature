@@ -45,7 +45,7 @@ Feature: Machines on the hypervisor
       Then each of them has exactly its declared addresses, on the bridges of their networks
 
     @acceptance @P8
-    Scenario: No stranger has a leg in these networks
+    Scenario: No undeclared machine is in these networks
       Then only declared machines have a card in the networks of these machines
 
     @acceptance @P8

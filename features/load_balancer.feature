@@ -17,7 +17,7 @@ Feature: Virtual addresses
       Then each of them gets an address of the pool of its own
 
     @disruptive @P4
-    Scenario: The end of the pool is an error and not a theft
+    Scenario: A full pool leaves assigned addresses alone
       Given Services that hold all addresses of the pool
       When a Service of type LoadBalancer is made
       Then its events say that no address is left

@@ -47,7 +47,7 @@ Feature: Faults that wait
     Scenario: Nothing undeclared changes the site's data
       Then no trigger or event of another account acts on the site's schema
 
-  Rule: What is near its end is a warning with a date
+  Rule: What will expire or run out soon gets a warning with a date
 
     @acceptance @hypervisor
     Scenario: Nothing has run out

@@ -49,8 +49,8 @@ Feature: The site
   Rule: Content outlives the replicas
 
     @acceptance @P7
-    Scenario: The site's files are on the file server
-      Then the site's claim is bound to the file server's export
+    Scenario: The site's files are on the declared export
+      Then the site's claim is bound to the declared export
       And every replica has its files there
 
     @acceptance @P7

@@ -6,18 +6,18 @@ Feature: Files on NFS
   Rule: The export is for the Kubernetes nodes, and for no other machine
 
     @acceptance @P7
-    Scenario: A master sees the export
-      When a master asks the file server what it exports
+    Scenario: A node sees the export
+      When a node asks the NFS server what it exports
       Then the declared directory is exported to every Kubernetes node
 
     @acceptance @P8
     Scenario: The export is for the Kubernetes nodes only
-      When a master asks the file server what it exports
+      When a node asks the NFS server what it exports
       Then nothing is exported to any other machine
 
     @acceptance @P8
-    Scenario: Machines of the database's network do not reach the file server
-      When a machine of the database's network asks the file server what it exports
+    Scenario: Machines of the database's network do not reach the NFS server
+      When a machine of the database's network asks the NFS server what it exports
       Then it gets no answer
 
     @acceptance @P12

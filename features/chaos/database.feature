@@ -43,7 +43,7 @@ Feature: The database tolerates failures
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-  Rule: The management node is missed only by a data node that fails
+  Rule: The management node is needed only when a data node fails
 
     @P5 @short
     Scenario: The management node loses its power
@@ -70,7 +70,7 @@ Feature: The database tolerates failures
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-  Rule: The cluster's fall does not touch the database
+  Rule: The loss of Kubernetes does not affect the database
 
     @P6 @power_cut @core
     Scenario: The whole of Kubernetes loses its power

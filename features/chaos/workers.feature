@@ -39,7 +39,7 @@ Feature: Workers are redundant
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-  Rule: What runs goes on without those who started it
+  Rule: Replicas keep serving without kubelet and the container runtime
 
     @P3 @short
     Scenario: A worker's kubelet stops
@@ -71,7 +71,7 @@ Feature: Workers are redundant
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-  Rule: A full disk of one worker is one worker's
+  Rule: A full disk affects only its own worker
 
     @P3
     Scenario: A worker's disk is full

@@ -97,7 +97,7 @@ def files_on_file_server(environment: Environment) -> None:
         raise NotApplicable("the site's files are on a NAS")
 
 
-@when("a master asks the file server what it exports", target_fixture="exports")
+@when("a node asks the NFS server what it exports", target_fixture="exports")
 def read_exports(target: Session, file_server: Machine) -> Mapping[str, list[str]]:
     """The clients of each exported directory. A worker asks a NAS, which need not admit other nodes."""
     environment, nas = target.environment, target.environment.nfs.server
@@ -183,7 +183,7 @@ def is_subnet(client: str, other: str) -> bool:
         return False
 
 
-@when("a machine of the database's network asks the file server what it exports", target_fixture="connection")
+@when("a machine of the database's network asks the NFS server what it exports", target_fixture="connection")
 def connect_from_outside(target: Session, file_server: Machine) -> CommandResult:
     """Opens a TCP connection from a machine that shares no network with the file server."""
     environment = target.environment
@@ -200,7 +200,7 @@ def connect_from_outside(target: Session, file_server: Machine) -> CommandResult
 def no_answer(connection: CommandResult) -> None:
     """The connection fails, although the server answers a worker."""
     assert connection.stdout.strip() == "silence", (
-        f"expected no connection to the file server, found {connection.stdout.strip()}"
+        f"expected no connection to the NFS server, found {connection.stdout.strip()}"
     )
 
 

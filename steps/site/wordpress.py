@@ -280,7 +280,7 @@ def logged_in_everywhere(visitor: WordPressClient, replicas: tuple[Pod, ...], re
     )
 
 
-@then("the site's claim is bound to the file server's export")
+@then("the site's claim is bound to the declared export")
 def claim_is_bound(cluster: Cluster, environment: Environment) -> None:
     """The claim is bound to an NFS volume on the file server, or on the NAS if the file declares one."""
     claim = cluster.core.read_namespaced_persistent_volume_claim(CLAIM, NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S)

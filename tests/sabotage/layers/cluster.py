@@ -285,7 +285,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a-token-without-end",
-        ("What nodes join by comes to an end",),
+        ("Tokens for joining the cluster expire",),
         "it has no expiry date",
         run_kubectl(
             f"{SYSTEM} create secret generic {TOKEN} --type=bootstrap.kubernetes.io/token "
@@ -296,7 +296,7 @@ MUTATIONS = (
     ),
     Mutation(
         "certificates-left-in-a-secret",
-        ("What nodes join by comes to an end",),
+        ("Tokens for joining the cluster expire",),
         "expected the Secret kubeadm-certs to be owned by a token that expires",
         run_kubectl(
             f"{SYSTEM} delete secret kubeadm-certs --ignore-not-found && kubectl "

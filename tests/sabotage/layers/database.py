@@ -240,7 +240,7 @@ MUTATIONS = (
     ),
     Mutation(
         "root-from-anywhere",
-        ("Root is root on the machine only",),
+        ("The database's root logs in only from its own machine",),
         "expected .*, found .*root.*%",
         run_sql("CREATE USER 'root'@'%' IDENTIFIED BY @@", "DROP USER 'root'@'%'"),
     ),

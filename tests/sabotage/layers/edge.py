@@ -262,7 +262,7 @@ MUTATIONS = (
     ),
     Mutation(
         "origin-listening-in-public",
-        ("The connector dials out and takes no calls",),
+        ("The connector accepts no incoming connections",),
         "listens on tcp .*:8080",
         run_on(
             tunnel_machine,

@@ -162,7 +162,7 @@ MUTATIONS = (
     ),
     Mutation(
         "stranger-in-the-network",
-        ("No stranger has a leg in these networks",),
+        ("No undeclared machine is in these networks",),
         f"expected no card of VM {UNRELATED_VMID}",
         create_vm_in_cluster_network,
     ),
@@ -208,7 +208,7 @@ MUTATIONS = (
         "routed-networks",
         (
             "Machines of other networks are out of reach",
-            "Machines of the database's network do not reach the file server",
+            "Machines of the database's network do not reach the NFS server",
         ),
         "expected no answer|expected no connection",
         route_between_networks,

@@ -101,7 +101,7 @@ MUTATIONS = (
     Mutation("pool-of-one-address", ("Two Services get two addresses",), "found none", extend_pool(1)),
     Mutation(
         "pool-larger-than-declared",
-        ("The end of the pool is an error and not a theft",),
+        ("A full pool leaves assigned addresses alone",),
         "expected no address for a Service beyond the pool",
         extend_pool(19),
     ),

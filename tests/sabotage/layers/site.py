@@ -359,7 +359,7 @@ MUTATIONS = (
     ),
     Mutation(
         "claim-on-the-nodes-disk",
-        ("The site's files are on the file server",),
+        ("The site's files are on the declared export",),
         "on NFS, found another kind of volume",
         use_volume_on_node,
         may=("P3", "P4", "P9", "P10"),
@@ -396,7 +396,7 @@ MUTATIONS = (
     ),
     Mutation(
         "address-told-by-pages",
-        ("No public answer tells an address of the origin",),
+        ("No public response contains an address of the origin",),
         "expected no address, found the virtual address",
         install_plugin('header("X-Served-By: @@");'),
     ),

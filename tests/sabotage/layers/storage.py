@@ -60,7 +60,7 @@ MUTATIONS = (
     ),
     Mutation(
         "exported-to-others",
-        ("A master sees the export",),
+        ("A node sees the export",),
         "expected .* exported to every Kubernetes node, found",
         edit_exports("s|Clients = .*|Clients = 10.20.20.0/24;|"),
         may=("P3", "P4", "P8", "P9", "P10", "P12"),
