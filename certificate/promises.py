@@ -65,10 +65,11 @@ def needs_nas(template: ScenarioTemplate) -> bool:
     return Path(template.feature.filename).name == NAS_FEATURE
 
 
-def applies_to(template: ScenarioTemplate, environment: Environment) -> bool:
-    """Whether runs and certificates of this target have the scenario."""
-    lacks_cache, lacks_nas = environment.page_cache is None, environment.nfs.server is None
-    return not ((needs_page_cache(template) and lacks_cache) or (needs_nas(template) and lacks_nas))
+def applies_to(template: ScenarioTemplate, environment: Environment | None) -> bool:
+    """Whether runs and certificates of this target have the scenario; None is a target that was not opened."""
+    if needs_page_cache(template):
+        return bool(environment and environment.page_cache)
+    return not needs_nas(template) or bool(environment and environment.nfs.server)
 
 
 def list_scenarios(folder: Path) -> tuple[ScenarioTemplate, ...]:

@@ -154,7 +154,7 @@ class Certificate:
 
     def scenarios(self, evidence: Evidence | None = None) -> tuple[ScenarioRecord, ...]:
         """The results of all scenarios, including those that did not run; logs go to `evidence`."""
-        return self._results.list_records(evidence, has_page_cache=self._subject.has_page_cache)
+        return self._results.list_records(evidence, self._subject.design)
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print why scenarios were not tested, and the promises: as in the certificate, or else evaluated now."""

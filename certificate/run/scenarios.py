@@ -13,10 +13,11 @@ from pytest_bdd.scenario import scenario_wrapper_template_registry
 from certificate.output.evidence import Evidence
 from certificate.output.page import RESULTS, VERDICT
 from certificate.output.redaction import Redactor
-from certificate.promises import Scenario, get_tags, list_scenarios, needs_page_cache, read
+from certificate.promises import Scenario, applies_to, get_tags, list_scenarios, read
 from certificate.record import ScenarioRecord
 from certificate.verdict import DRILL, NOT_REACHED, OWN_DRILL, classify_error, select_deciding_finding
 from common.verdict import Finding, Gap, NotTested, Verdict
+from environments.model import Environment
 from existing.cluster.session import SiteSession
 
 EVIDENCE = "evidence"  # the user property with which a scenario names a folder of evidence
@@ -94,10 +95,10 @@ class ScenarioResults:
         for scenario in self._unfinished.values():
             self._scenario_runs.setdefault(scenario, ScenarioRun()).findings.append(NOT_REACHED)
 
-    def list_records(self, evidence: Evidence | None, *, has_page_cache: bool) -> tuple[ScenarioRecord, ...]:
-        """The results of all scenarios, including those that did not run; logs go to `evidence`."""
+    def list_records(self, evidence: Evidence | None, design: Environment | None) -> tuple[ScenarioRecord, ...]:
+        """The results of all scenarios of the design, including those that did not run; logs go to `evidence`."""
         promises = {promise.id for promise in read(self._features / "promises.toml")}
-        records, scenarios = [], self._list_scenarios(has_page_cache=has_page_cache)
+        records, scenarios = [], self._list_scenarios(design)
         for number, (scenario, feature, text, tags) in enumerate(scenarios, start=1):
             run = self._scenario_runs.get(scenario, ScenarioRun())
             finding = select_deciding_finding([*run.findings, *_read_drill_findings(run)])
@@ -122,12 +123,12 @@ class ScenarioResults:
             )
         return tuple(records)
 
-    def _list_scenarios(self, *, has_page_cache: bool) -> Iterator[tuple[Scenario, str, str, frozenset[str]]]:
+    def _list_scenarios(self, design: Environment | None) -> Iterator[tuple[Scenario, str, str, frozenset[str]]]:
         """Each scenario with its file, text and tags; the owner's come last."""
         for scenario, (text, tags) in self._config.stash.get(SITE_SCENARIOS, {}).items():
             yield scenario, scenario.file, text, tags
         for template in () if SITE in self._config.stash else list_scenarios(self._features):
-            if needs_page_cache(template) and not has_page_cache:
+            if not applies_to(template, design):
                 continue
             feature = Path(template.feature.filename).relative_to(self._features.parent).as_posix()
             yield Scenario.of(template), feature, _text(template), get_tags(template)

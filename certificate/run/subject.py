@@ -28,7 +28,7 @@ class Subject:
 
     @property
     def has_page_cache(self) -> bool:
-        """Whether the scenarios and tolerances of a page cache apply."""
+        """Whether the tolerances of a page cache apply."""
         return bool(self.design and self.design.page_cache)
 
     def describe(self) -> dict[str, Any]:

@@ -52,7 +52,7 @@ class CertificateWriter:
         evidence, redactor, environment = self.evidence, self.redactor, tested.target.environment
         make_private(evidence.folder)
         evidence.redact(redactor)
-        scenarios = results.list_records(evidence, has_page_cache=subject.has_page_cache)
+        scenarios = results.list_records(evidence, subject.design)
         front_page, parts = subject.measure(), subject.describe()
         record = self._compare_with_earlier_runs(
             Record(

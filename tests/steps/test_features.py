@@ -14,6 +14,7 @@ from kubernetes.client.exceptions import ApiException
 
 from certificate import limits
 from certificate.promises import Promise, list_scenarios, needs_nas, needs_page_cache
+from certificate.run.scenarios import ScenarioResults
 from certificate.verdict import NOT_SELECTED, classify_error, evaluate, select_deciding_finding
 from chaos.drills import DRILLS
 from common.poll import DeadlineExceeded
@@ -315,6 +316,15 @@ def test_pytest_selects_all_scenarios_and_runs_disruptive_ones_last() -> None:
     assert set(names[-len(drills) :]) == set(drills)
     assert names.pop(-len(drills) - 1) == "test_an_expired_pin_is_refused"  # its PIN gets older during the others
     assert set(names[-len(drills) - len(disruptive) : -len(drills)]) == set(disruptive)
+
+
+@pytest.mark.parametrize("env", ["lab", "cached", "nas"])
+def test_certificate_waits_only_for_scenarios_that_its_run_has(env, pytestconfig) -> None:
+    """One that no run of the design collects would leave its promise untested in every certification."""
+    results = ScenarioResults(pytestconfig, ROOT / "features")
+    records = results.list_records(None, load_environment(find_environment(env)))
+    assert len(records) == len(collect_test_names("--env", env))
+    assert any(record.feature == "features/nas.feature" for record in records) == (env == "nas")
 
 
 def test_acceptance_scenarios_need_no_permission() -> None:
