@@ -23,6 +23,7 @@ from provisioning.bringup import create_actions
 from provisioning.build import run_actions
 from provisioning.report import ProgressPrinter
 from provisioning.session import Session
+from tests.support.owner_file import DEFAULT_STATE
 
 ROOT = Path(__file__).parents[2]
 
@@ -52,8 +53,11 @@ def stop_lab(*options):
 
 
 def export_commit(commit, folder):
+    """Write the files of a release. Its environment files get the selected lab's folder, which it cannot follow."""
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    for file in Path(folder).glob("environments/*.toml"):
+        file.write_text(file.read_text().replace(DEFAULT_STATE, str(Paths.default().state)))
 
 
 @contextmanager
