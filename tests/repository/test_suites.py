@@ -260,7 +260,8 @@ def write_file(root, name):
 def test_part_is_due_and_marked_once_its_subject_or_its_test_has_changed(checkout):
     for name in ("capacity", "ruler", "volumes", "certify-ha"):
         run(checkout, name, [Part(name, 1, "", (Step("test"),))])
-    write_file(checkout, "docs/load.md")
+    for name in ("docs/load.md", "certificate/example.html"):
+        write_file(checkout, name)
     assert not {"capacity", "ruler", "volumes", "certify-ha"} & list_due(checkout).keys()
     write_file(checkout, "load/run.py")
     commit(checkout)

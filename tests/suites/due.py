@@ -10,6 +10,7 @@ from tests.suites.results import Result, read_results
 from tests.suites.table import PARTS, PARTS_OF_SUITES, SUITES
 
 PASSED = "passed"
+RECORDING = "certificate/example.html"  # it is made from a result, so it outdates none
 # Patterns of paths, in which * also matches a slash.
 PRODUCT = (
     *("certificate/*", "chaos/*", "common/*", "conftest.py", "environments/*", "existing/*", "features/*"),
@@ -122,7 +123,7 @@ class Changes:
             if done.returncode:
                 return None
             files += done.stdout.splitlines()
-        return files
+        return [file for file in files if file != RECORDING]
 
 
 def list_due(root: Path) -> dict[str, str]:
