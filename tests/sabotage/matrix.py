@@ -101,7 +101,8 @@ def find_scenarios_without_failure(rows: Iterable[MutationResult]) -> tuple[str,
     """Return scenarios that failed for no mutation: they assert nothing useful, or a mutation is missing.
 
     Drills are left out: `test_records` covers them with mutations of their records. So are the scenarios of the
-    page cache: `tests/steps/test_page_cache_steps.py` gives them caches with wrong rules.
+    page cache: `tests/steps/test_page_cache_steps.py` gives them caches with wrong rules. That of the NAS has
+    its mutations in `tests/target/test_shop_on_nas.py`.
     """
     failed = {name for row in rows for name in row.detected} | WITH_CACHE | WITH_NAS
     return tuple(name for name, tags in SCENARIOS.items() if name not in failed and "drill" not in tags)

@@ -3,16 +3,21 @@
 import json
 import os
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
+from certificate.record import Record
 from certificate.waits import SHOPPERS, describe_waits
 from chaos.state import TargetState
+from common.verdict import Verdict
+from environments.roles import NAS_UNIT, Role
+from provisioning.nas.place import MARKER
 from provisioning.session import open_session
 from tests.plugins.test_real_plugins import FOLDER, list_plugins
 from tests.support.lab_nas import find_site
 from tests.support.lab_plugins import LabSite
-from tests.support.live_lab import run_haproof, run_module, wait_until_healthy
+from tests.support.live_lab import changed, run_haproof, run_module, wait_until_healthy
 
 pytestmark = [
     pytest.mark.lab,
@@ -31,6 +36,13 @@ DOUBLE = "$copy = wc_create_order(); $copy->set_address($order->get_address()); 
 MUTATIONS = {
     "lost": ("$order->delete(true);", "writes (order) acknowledged and lost"),
     "doubled": (DOUBLE, "writes (order) found twice"),
+}
+# Changes of the file server: the command, what undoes it, and the reason of the failure.
+WRONG_CLIENTS = {
+    "unmounted": (f"systemctl stop {NAS_UNIT}", f"systemctl start {NAS_UNIT}", "mounted on srv-nfs01"),
+    "not mounted at boot": (f"systemctl disable {NAS_UNIT}", f"systemctl enable {NAS_UNIT}", "at each boot"),
+    # This design installs no NFS server, so a unit of that name stands in.
+    "serves files": ("systemd-run --unit nfs-server sleep 300", "systemctl stop nfs-server", "expected no NFS server"),
 }
 
 
@@ -57,6 +69,28 @@ def add_plugin(env, text):
         yield
     finally:
         file.unlink()
+
+
+def check_mounts(folder):
+    run_haproof("check", "--env", DESIGN, "-q", "-k", "mount and own and folder", "--out", str(folder))
+    (scenario,) = (one for one in Record.read(folder / DESIGN / "latest").scenarios if "own folder" in one.name)
+    return scenario.verdict, scenario.reason
+
+
+@pytest.mark.parametrize("name", WRONG_CLIENTS)
+def test_wrong_file_server_fails_the_check(name, tmp_path):
+    session, (change, undo, expected) = open_session(DESIGN), WRONG_CLIENTS[name]
+    with changed(partial(session.shell.check, *session.environment.with_role(Role.NFS)), change, undo):
+        verdict, reason = check_mounts(tmp_path)
+    assert (verdict, expected in reason) == (Verdict.REFUTED, True), reason
+
+
+def test_folder_of_another_target_fails_the_check(tmp_path):
+    marker = find_site(open_session(DESIGN)).with_name(MARKER)
+    with changed(marker.write_text, "another\n", marker.read_text()):
+        verdict, reason = check_mounts(tmp_path / "changed")
+    assert (verdict, f"has no {MARKER} of this target" in reason) == (Verdict.REFUTED, True), reason
+    assert check_mounts(tmp_path / "restored")[0] is Verdict.PROVEN
 
 
 def test_shoppers_outlive_each_host(env, tmp_path, say):
