@@ -4,12 +4,15 @@ import os
 import re
 import secrets
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from chaos.record.shoppers import NotOrdered
+from common.poll import poll
 from tests.support.live_plugins import SCRIPTS, PluginSite
-from tests.support.shop import TIMEOUT_S, Product, list_orders, order_at_once
+from tests.support.shop import TIMEOUT_S, Customer, Product, list_orders, order_at_once
 
 FOLDER = os.environ.get("HAPROOF_PLUGINS")
 pytestmark = [pytest.mark.plugins, pytest.mark.skipif(not FOLDER, reason="needs a folder: make plugins PLUGINS=FOLDER")]
@@ -45,6 +48,21 @@ class UsesOfPlugins:
         require_plugin("woocommerce")
         product = Product.create(site, stock=1)
         assert (len(order_at_once(site, product, 2)), product.read_stock(site)) == (1, 0)
+
+    def test_woocommerce_holds_a_paid_item_until_its_stock_is_reduced(self, site) -> None:
+        require_plugin("woocommerce")
+        product = Product.create(site, stock=1)
+        first, second = Customer(site, product), Customer(site, product)
+        first.fill_cart()
+        second.fill_cart()
+        with ThreadPoolExecutor() as pool:
+            order = pool.submit(first.order, pause_s=10)
+            poll("a paid order", lambda: bool(list_orders(site, product)), timeout_s=50, interval_s=0.3)
+            with pytest.raises(NotOrdered):
+                second.order()
+            assert product.read_stock(site) == 1
+        assert (list_orders(site, product), product.read_stock(site)) == ([(order.result(), first.email)], 0)
+        assert site.query(f"SELECT order_id FROM wp_wc_reserved_stock WHERE product_id = {product.id}") == []
 
     def test_redirection_redirects_and_logs(self, site) -> None:
         require_plugin("redirection")

@@ -16,3 +16,6 @@ add_action('woocommerce_checkout_order_created', function ($order): void {
     }
     @time_sleep_until(max($times_s) + 1);
 }, 0);
+
+// Holds one order after it is saved as paid, before its stock is reduced.
+add_action('woocommerce_order_status_processing', fn () => sleep((int) ($_POST['pause_s'] ?? 0)), 0);
