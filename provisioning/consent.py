@@ -4,11 +4,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from common.statusline import LINE, Status
 from provisioning.action import ActionFailed, BuildFailed, Interruption, NoConsent
 from provisioning.build import Reporter
 
 # Shows the steps that interrupt visitors, and returns whether the user agrees.
 Ask = Callable[[Sequence[str]], bool]
+# It can take over a minute, in which the current action would seem to hang.
+PLANNING = Status("", "planning before the first change")
 
 
 def accept(_: Sequence[str]) -> bool:
@@ -61,7 +64,7 @@ class Consent:
             self._is_live = self.live()
             if self._is_live:
                 # Where a part of the target is down, later actions cannot be planned before this build repairs it.
-                with suppress(ActionFailed, BuildFailed):
+                with suppress(ActionFailed, BuildFailed), LINE.showing(lambda: PLANNING):
                     self.plan(PlanCollector(lines))
         steps = [line for line in dict.fromkeys(lines) if isinstance(line, Interruption) and line not in self._agreed]
         if not steps or not self._is_live:

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
+from common.statusline import Status, StatusLine
 from environments.model import Environment
 from environments.roles import Role
 from provisioning.action import BuildFailed, Interruption, NoConsent
@@ -92,6 +93,18 @@ def test_build_without_changes_needs_no_plan_and_no_consent() -> None:
     action.done = True
     run_actions([action], mock.Mock(), check=Consent(live, mock.Mock(), refuse).check)
     live.assert_not_called()
+
+
+def test_status_line_names_the_plan_before_the_first_change(monkeypatch):
+    line, lines = StatusLine(), []
+    monkeypatch.setattr("provisioning.consent.LINE", line)
+    with line.showing(lambda: Status("building 40 of 60: ", "site declared", ", 31 s")):
+        Consent(lambda: True, lambda _: lines.append(line._text(80)), refuse).check(["write a file"])
+        lines.append(line._text(80))
+    assert lines == [
+        "building 40 of 60: planning before the first change, 31 s",
+        "building 40 of 60: site declared, 31 s",
+    ]
 
 
 def test_prompt_appears_in_terminals_only(monkeypatch: pytest.MonkeyPatch) -> None:
