@@ -83,16 +83,19 @@ class Shoppers(BaseModel):
         """Order once per interval until `stop`, and again soon after an error.
 
         Shoppers take turns. Only an outage makes them order at the same time, so they then want the scarce product.
+        After it, each returns to their own turn: otherwise the next fault could pass unseen for a whole interval.
         """
-        due_s = time.monotonic() + number * self.interval_s / SHOPPERS
+        first_s = due_s = time.monotonic() + number * self.interval_s / SHOPPERS
         wants_scarce, is_sold_out = number < SCARCE_STOCK - 1, False
         while not stop.wait(max(0.0, due_s - time.monotonic())):
             order, is_refused = self._order(f"shopper {number + 1}", due_s, is_scarce=wants_scarce)
             record(order)
             if wants_scarce and is_refused:
                 is_sold_out, due_s = True, order.ended_s
+            elif order.error:
+                due_s = order.ended_s + RETRY_AFTER_S
             else:
-                due_s = order.ended_s + RETRY_AFTER_S if order.error else max(due_s + self.interval_s, order.ended_s)
+                due_s = order.ended_s + (first_s - order.ended_s) % self.interval_s
             wants_scarce = bool(order.error) and not is_sold_out
 
     def try_order(self) -> str:

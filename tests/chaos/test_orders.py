@@ -3,6 +3,7 @@
 import json
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 from urllib.parse import parse_qs
 
 import pytest
@@ -81,6 +82,26 @@ def test_editors_stand_in_and_a_wait_without_an_end_is_not_known_to_be_short():
     _, result = judge(lambda cut_s: [order("a", cut_s + 1, error="503", copies=0)])
     with pytest.raises(Inconclusive, match=r"at least 2\.0 s"):
         people_go_on(result)
+
+
+def test_shoppers_take_turns_again_after_an_outage(monkeypatch):
+    clock = SimpleNamespace(now_s=100.0)
+
+    def wait(seconds):
+        clock.now_s += seconds
+        return clock.now_s > 130
+
+    def order_after_outage(_, shopper, due_s, *, is_scarce):
+        clock.now_s = (115.0 if 105 < clock.now_s < 115 else clock.now_s) + 0.5
+        return SimpleNamespace(intended_s=due_s, ended_s=clock.now_s, error=""), False
+
+    monkeypatch.setattr("chaos.record.shoppers.time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(Shoppers, "_order", order_after_outage)
+    plan, orders = Shoppers(url="", checkout="", product=1, scarce_product=2, address={}, prefix=""), []
+    for number in range(3):
+        clock.now_s = 100.0
+        plan.shop(number, orders.append, SimpleNamespace(wait=wait))
+    assert sorted(one.intended_s for one in orders) == [*range(100, 112, 2), *range(116, 132, 2)]
 
 
 def test_shopper_tries_again_and_takes_another_product_when_one_is_sold_out():
