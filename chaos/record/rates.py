@@ -15,7 +15,9 @@ RATES = "rates"  # subject of the reason for a drill's rates
 SAMPLES, SAMPLE_INTERVAL_S = 5, 0.3
 # Probes a second, by the reference cores that must be spare before the first of them.
 PROBES_BY_RESERVE = {3.0: 20, 1.0: 10, 0.0: 5}
-# For editors, at the lowest rate of probes: two writes still fit into the steady phase.
+# A drill of a test shop needs two to three times the CPU time: besides the orders, each request loads WooCommerce.
+SHOP_FACTOR = 3
+# For slower editors: two writes still fit into the steady phase.
 COARSE_INTERVAL_S = 2.5
 
 
@@ -28,12 +30,16 @@ class Rates:
     reason: str = ""
 
     @classmethod
-    def within(cls, reserve: float) -> "Rates":
+    def within(cls, reserve: float, *, has_shop: bool = False) -> "Rates":
         """For a computer that has so many reference cores to spare."""
-        needed, probes = next(level for level in PROBES_BY_RESERVE.items() if reserve >= level[0])
-        what = f"{probes} probes a second{'' if needed else ', and slower editors'}"
-        reason = f"{what}: this computer runs the target too, and has {reserve:.1f} reference cores to spare"
-        return cls(probes, 0.0 if needed else COARSE_INTERVAL_S, reason)
+        factor = SHOP_FACTOR if has_shop else 1
+        needed, probes = next(level for level in PROBES_BY_RESERVE.items() if reserve >= factor * level[0])
+        # In a shop, the editors cost more than the probes.
+        slows_editors = needed < max(PROBES_BY_RESERVE) if has_shop else not needed
+        what = f"{probes} probes a second{', and slower editors' if slows_editors else ''}"
+        target = "the target and its test shop" if has_shop else "the target"
+        reason = f"{what}: this computer runs {target} too, and has {reserve:.1f} reference cores to spare"
+        return cls(probes, COARSE_INTERVAL_S if slows_editors else 0.0, reason)
 
 
 def choose_rates(session: Session) -> Rates:
@@ -41,7 +47,7 @@ def choose_rates(session: Session) -> Rates:
     chaos = session.environment.chaos
     if "probes_per_second" in chaos.model_fields_set or not _shares_kernel(session):
         return Rates(chaos.probes_per_second)
-    return Rates.within(measure_reserve())
+    return Rates.within(measure_reserve(), has_shop=session.environment.wordpress.test_shop)
 
 
 def _shares_kernel(session: Session) -> bool:

@@ -12,6 +12,8 @@ from chaos.record.rates import Rates, choose_rates
 from environments.load import find_environment, load_environment
 from provisioning.clients.ssh import Unreachable
 
+SHOP = "wordpress.test_shop = true"
+
 
 def run_here(_, script):
     return subprocess.run(script, shell=True, capture_output=True, text=True, check=True)
@@ -32,6 +34,10 @@ def run_nowhere(machine, script):
         ("", run_here, 1.5, (10, 0.0)),
         ("", run_here, 0.5, (5, 2.5)),
         ("", run_here, 0.0, (5, 2.5)),
+        (SHOP, run_here, 9.0, (20, 0.0)),
+        (SHOP, run_here, 6.0, (10, 2.5)),
+        (SHOP, run_here, 2.0, (5, 2.5)),
+        (SHOP, run_elsewhere, 2.0, (20, 0.0)),
         ("chaos.probes_per_second = 20", run_here, 0.5, (20, 0.0)),
         ("chaos.probes_per_second = 7", run_here, 6.0, (7, 0.0)),
         ("", run_elsewhere, 0.5, (20, 0.0)),
@@ -45,7 +51,7 @@ def test_reserve_decides_unless_file_does_or_target_has_own_hardware(
     monkeypatch.setattr(rates, "measure_reserve", lambda: reserve)
     chosen = choose_rates(SimpleNamespace(environment=load_environment(file), shell=SimpleNamespace(run=run)))
     assert (chosen.probes_per_second, chosen.editor_interval_s) == expected
-    assert bool(chosen.reason) is (run is run_here and not line)
+    assert bool(chosen.reason) is (run is run_here and "probes" not in line)
 
 
 def test_reserve_counts_idle_cores_at_their_speed_and_ignores_a_short_task(monkeypatch):
