@@ -4,15 +4,13 @@ import os
 import re
 import secrets
 import shutil
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from chaos.record.shoppers import NotOrdered
-from common.poll import poll
 from tests.support.live_plugins import SCRIPTS, PluginSite
-from tests.support.shop import TIMEOUT_S, Customer, Product, list_orders, order_at_once
+from tests.support.shop import TIMEOUT_S, Customer, Product, hold_order, list_orders, order_at_once
 
 FOLDER = os.environ.get("HAPROOF_PLUGINS")
 pytestmark = [pytest.mark.plugins, pytest.mark.skipif(not FOLDER, reason="needs a folder: make plugins PLUGINS=FOLDER")]
@@ -55,14 +53,24 @@ class UsesOfPlugins:
         first, second = Customer(site, product), Customer(site, product)
         first.fill_cart()
         second.fill_cart()
-        with ThreadPoolExecutor() as pool:
-            order = pool.submit(first.order, pause_s=10)
-            poll("a paid order", lambda: bool(list_orders(site, product)), timeout_s=50, interval_s=0.3)
+        with hold_order(first, "woocommerce_order_status_processing", 0) as order:
             with pytest.raises(NotOrdered):
                 second.order()
             assert product.read_stock(site) == 1
         assert (list_orders(site, product), product.read_stock(site)) == ([(order.result(), first.email)], 0)
         assert site.query(f"SELECT order_id FROM wp_wc_reserved_stock WHERE product_id = {product.id}") == []
+
+    def test_woocommerce_counts_a_sold_item_once(self, site) -> None:
+        require_plugin("woocommerce")
+        product = Product.create(site, stock=2)
+        first, second = Customer(site, product), Customer(site, product)
+        first.fill_cart()
+        second.fill_cart()
+        # The stock is reduced by then, and WooCommerce itself has not released the reservation.
+        with hold_order(first, "woocommerce_reduce_order_stock", 99) as order:
+            number = second.order()
+        assert list_orders(site, product) == [(order.result(), first.email), (number, second.email)]
+        assert product.read_stock(site) == 0
 
     def test_redirection_redirects_and_logs(self, site) -> None:
         require_plugin("redirection")

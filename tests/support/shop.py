@@ -2,6 +2,7 @@
 
 import secrets
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
@@ -60,6 +61,19 @@ def order_at_once(site, product: Product, count: int) -> list[int]:
             orders.append(pool.submit(customer.order, round=product.id, customers=count))
             poll("an order", lambda: len(site.query(arrivals)) == len(orders), timeout_s=50, interval_s=0.3)
     return [order.result() for order in orders if not isinstance(order.exception(), NotOrdered)]
+
+
+@contextmanager
+def hold_order(customer: Customer, hook: str, priority: int):
+    """The customer's order waits at a hook of WooCommerce, which needs barrier.php. Yields the future of its number."""
+    held = "FROM wp_options WHERE option_name = 'held_order'"
+    with ThreadPoolExecutor() as pool:
+        order = pool.submit(customer.order, hold_at=hook, priority=priority)
+        try:
+            poll("a held order", lambda: bool(customer.site.query(f"SELECT 1 {held}")), timeout_s=50, interval_s=0.3)
+            yield order
+        finally:
+            customer.site.query(f"DELETE {held}")
 
 
 def list_orders(site, product: Product) -> list[tuple[int, str]]:

@@ -17,5 +17,14 @@ add_action('woocommerce_checkout_order_created', function ($order): void {
     @time_sleep_until(max($times_s) + 1);
 }, 0);
 
-// Holds one order after it is saved as paid, before its stock is reduced.
-add_action('woocommerce_order_status_processing', fn () => sleep((int) ($_POST['pause_s'] ?? 0)), 0);
+// Holds one order at a hook, until the test deletes the option.
+if (isset($_POST['hold_at'])) {
+    add_action($_POST['hold_at'], function (): void {
+        global $wpdb;
+        add_option('held_order', 1, '', 'no');
+        $deadline_s = time() + 50;
+        while ($wpdb->get_var("SELECT 1 FROM $wpdb->options WHERE option_name = 'held_order'") && time() < $deadline_s) {
+            usleep(100000);
+        }
+    }, (int) $_POST['priority']);
+}
