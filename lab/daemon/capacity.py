@@ -31,6 +31,7 @@ CORES_OF_ROLE = {
 }
 CORES_OF_DRILL = 0.08  # haproof and the lab's emulations
 CORES_OF_PAGE_CACHE = 0.15  # the caches, and the probes that read from them
+CORES_OF_TEST_SHOP = 1.0  # its orders, and WooCommerce in each other request
 BUSY_MAX = 0.85  # the rest is for machines that boot, and for the requests that waited during an outage
 
 
@@ -62,7 +63,8 @@ def _measure_speeds(rounds: int) -> list[float]:
 def estimate_cores(environment: Environment) -> float:
     """The reference cores that are in use during the environment's drills."""
     machines = sum(CORES_OF_ROLE[machine.role] for machine in environment.machines)
-    return CORES_OF_DRILL + machines + (CORES_OF_PAGE_CACHE if environment.page_cache else 0.0)
+    cache = CORES_OF_PAGE_CACHE if environment.page_cache else 0.0
+    return CORES_OF_DRILL + machines + cache + (CORES_OF_TEST_SHOP if environment.wordpress.test_shop else 0.0)
 
 
 def warn_of_shortage(environment: Environment, processors: Processors) -> None:

@@ -131,6 +131,13 @@ def test_doctor_warns_of_virtual_cores_that_are_fast_only_at_times(monkeypatch: 
     assert "drills of lab" not in warning
 
 
+def test_cores_that_suffice_for_a_design_can_be_too_slow_for_its_test_shop(tmp_path):
+    (file := tmp_path / "shop.toml").write_text('extends = ["nas"]\nwordpress.test_shop = true\n')
+    processors = Processors(2, 1.1)
+    assert not capacity.explain_shortage(load_environment(find_environment("nas")), processors)
+    assert "too slow" in capacity.explain_shortage(load_environment(file), processors)
+
+
 @pytest.mark.parametrize(("name", "measured"), [("lab", 0.65), ("lab", 0.80), ("cached", 1.08)])
 def test_estimate_is_close_to_the_cores_in_records_of_drills(name, measured):
     assert capacity.estimate_cores(load_environment(find_environment(name))) == pytest.approx(measured, rel=0.15)
