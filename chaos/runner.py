@@ -56,7 +56,6 @@ from chaos.record.history import (
     EMULATED,
     FILE,
     NO_RESPONSE,
-    ORDER,
     Aborted,
     DrillHeader,
     Event,
@@ -85,7 +84,6 @@ from chaos.record.services import (
     plan_writes,
     plan_writes_at_sql_nodes,
 )
-from chaos.record.shoppers import SHOPPERS
 from chaos.record.tail import Tail
 from chaos.record.workload import WritePlan
 from chaos.state import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
@@ -132,7 +130,6 @@ AFTERWARDS_MAX_S = 1.5 * EDITOR_TIMEOUT_S  # a write that hangs may time out fir
 HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 60.0, 2.0
 RECENT_S = 45.0  # no check of a running drill looks at older results
 FIRST_RESULTS_TIMEOUT_S = 120.0
-WARM_UP_ORDERS, WARM_UP_MAX_S = 4 * SHOPPERS, 60.0
 Observer = Callable[[Sequence[Machine]], None]
 
 
@@ -392,9 +389,6 @@ class DrillEngine(ABC, Generic[Data]):
         """The plan with the shoppers of a test shop, whose products this creates."""
         return plan
 
-    def _await_first_orders(self) -> None:
-        """Wait until these shoppers have warmed up the shop."""
-
     def _delete_write_targets(self) -> None:
         """Delete that again."""
 
@@ -505,7 +499,7 @@ class DrillEngine(ABC, Generic[Data]):
             self.say(f"what the drill wrote could not be deleted; the next drill deletes it: {why}")
 
     def _await_first_results(self, services: Collection[str]) -> None:
-        """Wait for the first result of each probe and writer, and for a shop's warm-up; raises DeadlineExceeded."""
+        """Wait for the first result of each probe and each writer; raises DeadlineExceeded."""
         missing = set(services)
 
         def has_all_results() -> bool:
@@ -516,7 +510,6 @@ class DrillEngine(ABC, Generic[Data]):
             return True
 
         poll("probes and writers running", has_all_results, timeout_s=FIRST_RESULTS_TIMEOUT_S, interval_s=0.2)
-        self._await_first_orders()
 
     def _await_steady(self, event_writer: EventWriter, intervals_s: Mapping[str, float]) -> float:
         """Wait until no probe has failed for `STEADY_S`; this is the steady phase. Returns the time at which it ended.
@@ -709,25 +702,8 @@ class DrillRun(DrillEngine[DrillData]):
     def _add_shoppers(self, plan: WritePlan, drill_data: DrillData) -> WritePlan:
         if not self.session.environment.wordpress.test_shop:
             return plan
+        self.say("warming up the test shop")
         return plan.model_copy(update={"shoppers": drill_data.shop.open()})
-
-    def _await_first_orders(self) -> None:
-        """Each replica compiles the shop's code for its first orders, and is slow then. That is no baseline."""
-        if not self.session.environment.wordpress.test_shop:
-            return
-        confirmed: set[str] = set()
-
-        def is_warm() -> bool:
-            self._monitor.wait()
-            writes = (one for one in self._read_results() if isinstance(one, WriteResult))
-            confirmed.update(write.name for write in writes if write.item_type == ORDER and write.acknowledged)
-            return len(confirmed) >= WARM_UP_ORDERS
-
-        self.say(f"warming up the shop with {WARM_UP_ORDERS} orders")
-        try:
-            poll("the first orders", is_warm, timeout_s=WARM_UP_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)
-        except DeadlineExceeded:  # a slow shop is tested too
-            self.say(f"the shop has confirmed only {len(confirmed)} in {WARM_UP_MAX_S:g} s; the drill continues")
 
     def _delete_write_targets(self) -> None:
         # Unlike a deletion by name, this is no error if there is none.

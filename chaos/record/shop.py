@@ -46,7 +46,7 @@ class Shop:
         return result
 
     def open(self) -> Shoppers:
-        """Create the products, and place a first order; returns the plan of the shoppers."""
+        """Create the products, and place the first orders; returns the plan of the shoppers."""
         environment, shop = self.session.environment, self._call("open", str(SCARCE_STOCK))
         checkout, edge = urlsplit(shop.pop("checkout")), environment.edge
         shoppers = Shoppers(
@@ -57,7 +57,7 @@ class Shop:
             prefix=self.prefix,
             **shop,
         )
-        if error := shoppers.try_order():
+        if error := shoppers.warm_up():
             raise ActionFailed(f"the test shop takes no order of a guest: {error}")
         return shoppers
 

@@ -20,6 +20,7 @@ from provisioning.clients.public import PublicHost
 
 SHOPPERS = 3
 ORDER_INTERVAL_S, RETRY_AFTER_S = 6.0, 1.0
+WARM_UP_ORDERS, WARM_UP_MAX_S = 12, 60.0
 MAIL_DOMAIN = "example.org"  # it accepts no mail (RFC 7505)
 CUSTOMER = {"first_name": "Drill", "last_name": "haproof", "address_1": "Test 1", "city": "Test", "phone": "030 1"}
 NONCE = re.compile(r'name="(woocommerce-process-checkout-nonce)" value="(\w+)"')
@@ -101,6 +102,17 @@ class Shoppers(BaseModel):
     def try_order(self) -> str:
         """Why the shop takes no order even now; empty if it has taken one."""
         return self._order("", time.monotonic(), is_scarce=False)[0].error
+
+    def warm_up(self) -> str:
+        """Order in a row, so that each replica compiles the shop's code once; returns the first error, if any.
+
+        Concurrent requests would each compile it, and leave a backlog that takes minutes on a small computer.
+        """
+        deadline_s = time.monotonic() + WARM_UP_MAX_S
+        for _ in range(WARM_UP_ORDERS):
+            if (error := self.try_order()) or time.monotonic() > deadline_s:  # a slow shop is tested too
+                return error
+        return ""
 
     def _open_browser(self) -> requests.Session:
         if self.url.startswith("https:"):

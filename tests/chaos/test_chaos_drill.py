@@ -29,7 +29,6 @@ from chaos.record import pressure, services, silence
 from chaos.record.help import FRESH_PORTS, read_help
 from chaos.record.history import (
     FILE,
-    ORDER,
     Event,
     EventWriter,
     FaultEvent,
@@ -123,7 +122,6 @@ class FakeTarget:
     delete_data: Callable[[], None] = lambda: None
     chaos: dict[str, Any] = field(default_factory=dict)
     edge: Edge | None = ENVIRONMENT.edge
-    test_shop: bool = False
     clock_s: Callable[[], float] = time.time
     save_logs: Mock = field(default_factory=Mock)
     site_running: Mock = field(default_factory=lambda: Mock(pending=list))
@@ -144,12 +142,11 @@ class FakeTarget:
     @property
     def session(self) -> Session:
         chaos = ENVIRONMENT.chaos.model_copy(update=self.chaos)
-        site = ENVIRONMENT.wordpress.model_copy(update={"test_shop": self.test_shop})
         core = SimpleNamespace(
             create_namespaced_config_map=do_nothing, delete_collection_namespaced_config_map=do_nothing
         )
         fake = FakeSession(
-            environment=ENVIRONMENT.model_copy(update={"chaos": chaos, "edge": self.edge, "wordpress": site}),
+            environment=ENVIRONMENT.model_copy(update={"chaos": chaos, "edge": self.edge}),
             state=SimpleNamespace(journal_file=self.journal.file),
             hypervisor=self.powers,
             cluster=SimpleNamespace(core=core),
@@ -352,27 +349,6 @@ def test_drill_waits_for_steady_phase_without_failures(fake_target: FakeTarget) 
     assert steady
     assert steady[0] > max(probe.ended_s for probe in fake_target.history.select(ProbeResult) if not probe.ok)
     assert "not steady yet: site, LAN: failed before the first fault: OSError: HTTP 530" in fake_target.messages
-
-
-@pytest.mark.parametrize(("confirmed", "limit_s"), [(12, 60), (11, 2)])
-def test_steady_phase_follows_the_first_orders_of_a_test_shop(fake_target, monkeypatch, confirmed, limit_s):
-    errors, create_row = iter([*["503"] * 20, *[""] * confirmed]), create_write
-
-    def create_order_or_row(probe):
-        error = next(errors, None) if any("warming up" in line for line in fake_target.messages) else None
-        row = create_row(probe)
-        return row if error is None else row.model_copy(update={"item_type": ORDER, "error": error})
-
-    fake_target.test_shop = True
-    monkeypatch.setitem(globals(), "create_write", create_order_or_row)
-    monkeypatch.setattr(DrillRun, "_add_shoppers", lambda _, plan, data: plan)
-    monkeypatch.setattr(runner, "WARM_UP_MAX_S", limit_s)
-    fake_target.run()
-    orders = [write for write in fake_target.history.select(WriteResult) if write.item_type == ORDER]
-    assert len(orders) == 20 + confirmed
-    assert orders[-1].ended_s < fake_target.history.select(Phase)[0].at_s
-    assert ("the shop has confirmed only 11 in 2 s; the drill continues" in fake_target.messages) == (confirmed == 11)
-    assert fake_target.history.select(FaultEvent)
 
 
 def test_failure_during_steady_check_does_not_count(fake_target: FakeTarget, monkeypatch: pytest.MonkeyPatch) -> None:

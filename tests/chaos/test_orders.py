@@ -84,6 +84,18 @@ def test_editors_stand_in_and_a_wait_without_an_end_is_not_known_to_be_short():
         people_go_on(result)
 
 
+@pytest.mark.parametrize(
+    ("took_s", "errors", "expected"),
+    [(1, [""] * 20, (12, "")), (25, [""] * 20, (3, "")), (1, ["", "503", ""], (2, "503"))],
+)
+def test_warm_up_ends_after_twelve_orders_a_minute_or_an_error(monkeypatch, took_s, errors, expected):
+    orders = []
+    monkeypatch.setattr("chaos.record.shoppers.time", SimpleNamespace(monotonic=lambda: took_s * len(orders)))
+    monkeypatch.setattr(Shoppers, "try_order", lambda _: orders.append(errors[len(orders)]) or orders[-1])
+    error = Shoppers(url="", checkout="", product=1, scarce_product=2, address={}, prefix="").warm_up()
+    assert (len(orders), error) == expected
+
+
 def test_shoppers_take_turns_again_after_an_outage(monkeypatch):
     clock = SimpleNamespace(now_s=100.0)
 

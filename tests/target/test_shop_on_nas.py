@@ -9,6 +9,7 @@ import pytest
 
 from certificate.record import Record
 from certificate.waits import SHOPPERS, describe_waits
+from chaos.record.shoppers import WARM_UP_ORDERS
 from chaos.state import TargetState
 from common.verdict import Verdict
 from environments.roles import NAS_UNIT, Role
@@ -25,11 +26,11 @@ pytestmark = [
     pytest.mark.skipif(not FOLDER, reason="needs a folder: make long SUITE=nas-shop PLUGINS=FOLDER"),
 ]
 DESIGN = os.environ.get("HAPROOF_DESIGN", "nas")
-# Must-use plugins that act on the third order, after the shop has stored it.
+# Must-use plugins that act on the shoppers' third order, after the shop has stored it.
 ON_THIRD_ORDER = """<?php
 add_action('woocommerce_payment_complete', function ($id) {{
     update_option('sabotage_{name}', $count = get_option('sabotage_{name}', 0) + 1, false);
-    $count == 3 && register_shutdown_function(function () use ($id) {{ $order = wc_get_order($id); {code} }});
+    $count == {number} && register_shutdown_function(function () use ($id) {{ $order = wc_get_order($id); {code} }});
 }});
 """
 DOUBLE = "$copy = wc_create_order(); $copy->set_address($order->get_address()); $copy->save();"
@@ -106,7 +107,7 @@ def test_shoppers_outlive_each_host(env, tmp_path, say):
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_wrong_order_fails_a_drill(env, name, tmp_path):
     code, reason = MUTATIONS[name]
-    with add_plugin(env, ON_THIRD_ORDER.format(name=name, code=code)):
+    with add_plugin(env, ON_THIRD_ORDER.format(name=name, number=WARM_UP_ORDERS + 3, code=code)):
         drill = run_drill(env, "replica-deleted", tmp_path)
     assert (drill["verdict"], reason in drill["reason"]) == ("refuted", True), drill["reason"]
 
