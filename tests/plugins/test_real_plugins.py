@@ -10,7 +10,7 @@ import pytest
 
 from chaos.record.shoppers import NotOrdered
 from tests.support.live_plugins import SCRIPTS, PluginSite
-from tests.support.shop import TIMEOUT_S, Customer, Product, hold_order, list_orders, order_at_once
+from tests.support.shop import TIMEOUT_S, Product, fill_carts, hold_order, list_orders, order_at_once
 
 FOLDER = os.environ.get("HAPROOF_PLUGINS")
 pytestmark = [pytest.mark.plugins, pytest.mark.skipif(not FOLDER, reason="needs a folder: make plugins PLUGINS=FOLDER")]
@@ -50,9 +50,7 @@ class UsesOfPlugins:
     def test_woocommerce_holds_a_paid_item_until_its_stock_is_reduced(self, site) -> None:
         require_plugin("woocommerce")
         product = Product.create(site, stock=1)
-        first, second = Customer(site, product), Customer(site, product)
-        first.fill_cart()
-        second.fill_cart()
+        first, second = fill_carts(site, product, 2)
         with hold_order(first, "woocommerce_order_status_processing", 0) as order:
             with pytest.raises(NotOrdered):
                 second.order()
@@ -63,9 +61,7 @@ class UsesOfPlugins:
     def test_woocommerce_counts_a_sold_item_once(self, site) -> None:
         require_plugin("woocommerce")
         product = Product.create(site, stock=2)
-        first, second = Customer(site, product), Customer(site, product)
-        first.fill_cart()
-        second.fill_cart()
+        first, second = fill_carts(site, product, 2)
         # The stock is reduced by then, and WooCommerce itself has not released the reservation.
         with hold_order(first, "woocommerce_reduce_order_stock", 99) as order:
             number = second.order()

@@ -48,11 +48,17 @@ class Customer:
             return submit_order(self.browser, self.site.url, form, ADDRESS | {"email": self.email})
 
 
-def order_at_once(site, product: Product, count: int) -> list[int]:
-    """`count` customers order at the same moment, which needs barrier.php. Returns the confirmed orders."""
+def fill_carts(site, product: Product, count: int) -> list[Customer]:
+    """New customers, each with the product in their cart."""
     customers = [Customer(site, product) for _ in range(count)]
     for customer in customers:
         customer.fill_cart()
+    return customers
+
+
+def order_at_once(site, product: Product, count: int) -> list[int]:
+    """`count` customers order at the same moment, which needs barrier.php. Returns the confirmed orders."""
+    customers = fill_carts(site, product, count)
     arrivals = f"SELECT 1 FROM wp_options WHERE option_name LIKE 'barrier\\_{product.id}\\_%'"
     with ThreadPoolExecutor(count) as pool:
         orders = []
