@@ -26,7 +26,9 @@ def verify(
 ) -> None:
     """Check the signature and every file; works offline.
 
-    Exit codes: 0 unchanged and signed by a known key, 1 a file changed, or --env or --max-age does not match,
+    With --env or --max-age, the command is a gate: the run must also have passed.
+
+    Exit codes: 0 unchanged and signed by a known key, 1 a file changed, or the gate refuses the run,
     2 there is no signature that can be read, 3 the key is unknown: anybody may have signed it.
     """
     from certificate import commands

@@ -16,6 +16,7 @@ from certificate.history.trend import EARLIER_RUNS_MIN, compare_figures
 from certificate.output.attestation import PUBLIC_KEY, NotSigned, known_keys, pinned_keys
 from certificate.output.attestation import verify as verify_folder
 from certificate.record import CertificateUnreadable, Record
+from certificate.verdict import Outcome
 from common.command import spell
 from common.duration import parse_duration_s
 from common.formats import FORMAT
@@ -56,7 +57,7 @@ def verify(folder: Path, env: str, max_age: str, key: list[Path] | None, *, as_j
             err=True,
         )
         raise typer.Exit(UNKNOWN_KEY)
-    if mismatches := _mismatches(record, env and _find_name(env), age_max_s):
+    if (env or max_age) and (mismatches := _mismatches(record, env and _find_name(env), age_max_s)):
         typer.echo("\n".join(mismatches), err=True)
         raise typer.Exit(CHANGED)
 
@@ -79,7 +80,7 @@ def _warn_about_rules(record: Record) -> None:
 
 
 def _mismatches(record: Record, environment: str, age_max_s: float | None) -> list[str]:
-    """What does not match --env or --max-age, one message each."""
+    """Why the gate of --env or --max-age refuses the run, one message each."""
     age_s = (datetime.now(UTC) - record.ended).total_seconds()
     mismatches = []
     if environment and record.environment != environment:
@@ -88,6 +89,11 @@ def _mismatches(record: Record, environment: str, age_max_s: float | None) -> li
         mismatches.append(f"--max-age: the run ended {age_s / 3600:.1f} h ago, {age_max_s / 3600:g} h allowed")
     if age_max_s is not None and age_s < -CLOCK_SKEW_S:
         mismatches.append("--max-age: the run ended in the future; check the clock of this machine")
+    # The outcome ignores scenarios without a promise, and by earlier rules also some drills.
+    if record.outcome in (Outcome.NOT_CERTIFIED, Outcome.INCONCLUSIVE):
+        mismatches.append(f"the run did not pass: its verdict is “{record.outcome}”")
+    elif failed := sum(scenario.failed for scenario in record.scenarios):
+        mismatches.append(f"the run did not pass: {failed} of its scenarios failed or gave no result")
     return mismatches
 
 

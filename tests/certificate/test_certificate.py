@@ -323,6 +323,30 @@ def test_verify_checks_environment_and_age(
     assert (result.exit_code, message in result.output) == (code, True), result.output
 
 
+@pytest.mark.parametrize("gate", ["--env=lab", "--max-age=36h"])
+@pytest.mark.parametrize(
+    ("outcome", "scenario", "code"),
+    [
+        (Outcome.CERTIFIED, Verdict.PROVEN, 0),
+        (Outcome.LIMITED, Verdict.PROVEN, 0),
+        (Outcome.CHECKED, Verdict.NOT_TESTED, 0),
+        (Outcome.NOT_CERTIFIED, Verdict.REFUTED, 1),
+        (Outcome.INCONCLUSIVE, Verdict.PROVEN, 1),
+        (Outcome.CERTIFIED, Verdict.REFUTED, 1),
+        (Outcome.CHECKED, Verdict.INCONCLUSIVE, 1),
+    ],
+)
+def test_gate_accepts_only_a_run_that_passed(folder, key, gate, outcome, scenario, code):
+    run = record(ended=datetime.now(UTC))
+    without_promise = run.scenarios[0].model_copy(update={"promises": (), "verdict": scenario})
+    write_reports(folder, run.model_copy(update={"outcome": outcome, "scenarios": (*run.scenarios, without_promise)}))
+    sign(folder, key)
+    words = ["verify", str(folder), f"--key={key}"]
+    result = CliRunner().invoke(app, [*words, gate])
+    assert (result.exit_code, "did not pass" in result.output) == (code, bool(code)), result.output
+    assert CliRunner().invoke(app, words).exit_code == 0, "the signature is valid all the same"
+
+
 def test_verify_distinguishes_forged_attestation_from_unknown_key(folder: Path, key: Path, tmp_path: Path) -> None:
     sign(folder, key)
     envelope = json.loads((folder / FILE).read_text())
