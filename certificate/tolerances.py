@@ -49,6 +49,8 @@ TOLERANCES = (
     f"One failed request, or one interruption of up to {ADDRESS_CLAIM_MAX_S:g} s, is shown but does not fail a drill "
     "if it is the only failure of its service, or the only one while no fault is injected. If nothing else is "
     f"forgiven, the same applies to a last failed request that follows {SERVED_IN_A_ROW} served ones.",
+    "None of these applies to a limit of 0 s that the owner wrote: no request may fail, and no response may take "
+    f"{RESPONSE_MAX_S:g} s longer than before the fault.",
     f"The share of failed requests may exceed the share of lost replicas by {SHARE_DEVIATIONS:g} standard deviations, "
     "as requests are sent to replicas at random.",
     f"A service has not recovered if half of its last requests take more than {RESPONSE_MAX_S:g} s, and "

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import accumulate
+from statistics import median
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
+from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.loss import RoundLoss, get_heal_s, measure_round
 from chaos.evaluation.outages import Outage
@@ -72,13 +73,23 @@ class ServiceRound:
         """Those of `old_pages` that were requested in this round."""
         return [probe for probe in self.old_pages if self.faults[0].inject_began_s <= probe.intended_s < self.next_s]
 
-    def list_slow_reads(self) -> list[tuple[float, float]]:
-        """From when until when readers waited too long for a cached page, if they are allowed no outage."""
-        if self.limit.service not in READERS or self.limit.seconds:
+    @cached_property
+    def wait_max_s(self) -> float:
+        """How long a single response may take: limited for readers who are allowed no outage, and by an owner's 0 s."""
+        most_s = STORED_PAGE_MAX_S if self.limit.service in READERS and not self.limit.seconds else math.inf
+        if self.limit.has_tolerances:
+            return most_s
+        before = [probe for probe in self.probes if probe.ok and probe.ended_s < self.faults[0].inject_began_s]
+        return min(most_s, RESPONSE_MAX_S + median([probe.ended_s - probe.started_s for probe in before] or [0.0]))
+
+    def list_long_waits(self) -> list[tuple[float, float]]:
+        """From when until when requests of this round waited for longer than `wait_max_s`."""
+        if self.wait_max_s == math.inf:
             return []
-        sent = self.list_sent(self.faults[0].inject_began_s, self.next_s)
-        waits = [(probe.started_s, min(probe.ended_s, self.next_s)) for probe in sent if probe.ok]
-        return [(began_s, ended_s) for began_s, ended_s in waits if ended_s - began_s > STORED_PAGE_MAX_S]
+        fault_s = self.faults[0].inject_began_s
+        served = [probe for probe in self.list_sent(-math.inf, self.next_s) if probe.ok]
+        waits = [(max(probe.started_s, fault_s), min(probe.ended_s, self.next_s)) for probe in served]
+        return [(began_s, ended_s) for began_s, ended_s in waits if ended_s - began_s > self.wait_max_s]
 
 
 def scenario_is_kept(service: ServiceRound) -> Iterable[str]:
@@ -153,12 +164,24 @@ def restart_is_taken_over(service: ServiceRound) -> Iterable[str]:
         yield from later_requests_are_served(longer)
 
 
-def readers_do_not_wait(service: ServiceRound) -> Iterable[str]:
-    """If all cached pages are late, there is no gap between responses, and so no outage."""
-    if slow_s := [ended_s - began_s for began_s, ended_s in service.list_slow_reads()]:
+def no_request_fails(service: ServiceRound) -> Iterable[str]:
+    """Where the owner allows 0 s, a failure counts even if it is too short to be measured."""
+    if service.limit.has_tolerances:
+        return
+    fault_s = service.faults[0].inject_began_s
+    requests = [probe for probe in service.list_sent(-math.inf, service.next_s) if probe.ended_s >= fault_s]
+    if failed := sum(not probe.ok and service.is_unserved(probe) for probe in requests):
+        source = "the scenario" if service.has_scenario else "chaos.promises_s"
+        yield f"{failed} of {len(requests)} requests failed, 0 s allowed by {source}"
+
+
+def requests_do_not_wait(service: ServiceRound) -> Iterable[str]:
+    """If all responses are late, or only some, there is no gap between them, and so no outage."""
+    if slow_s := [ended_s - began_s for began_s, ended_s in service.list_long_waits()]:
         sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
-        longest_s = max(*slow_s, STORED_PAGE_MAX_S + 0.1)  # never rounded down to the limit
-        yield f"{len(slow_s)} of {len(sent)} took up to {longest_s:.1f} s, {STORED_PAGE_MAX_S:g} s allowed"
+        most_s = round(service.wait_max_s, 1)
+        longest_s = max(*slow_s, most_s + 0.1)  # never rounded down to the limit
+        yield f"{len(slow_s)} of {len(sent)} took up to {longest_s:.1f} s, {most_s:g} s allowed"
 
 
 def stored_pages_are_fresh(service: ServiceRound) -> Iterable[str]:
@@ -205,11 +228,12 @@ def _list_window_sizes(count: int) -> Iterator[int]:
 # In this order: a result shows the first message.
 RULES: Sequence[Callable[[ServiceRound], Iterable[str]]] = (
     scenario_is_kept,
+    no_request_fails,
     outages_end_in_time,
     another_machine_takes_over,
     later_requests_are_served,
     restart_is_taken_over,
-    readers_do_not_wait,
+    requests_do_not_wait,
     stored_pages_are_fresh,
     only_requests_in_flight_fail,
     only_lost_replicas_fail,

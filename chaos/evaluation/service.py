@@ -123,7 +123,7 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
     own = tuple(start_with_round(outage, starts_s, probes) for outage in measured.outages.get(service, ()))
     since_s = faults[0].inject_began_s if faults else until_s
     forgiven = None
-    if service not in READERS:
+    if service not in READERS and all(limit.has_tolerances for limit in limits):
         forgiven = find_forgiven(own, faults, until_s) or find_stray_request(own, probes, until_s)
     waits = _select_waits_for_takeover(own, faults, limits, until_s) if service in READERS else []
     relevant = [
@@ -213,7 +213,7 @@ def _find_decisive(
         spans = (
             span
             for one in _list_rounds(service, measured, (), limits)
-            for span in (*one.list_slow_reads(), *_cover(one.list_old_reads()))
+            for span in (*one.list_long_waits(), *_cover(one.list_old_reads()))
         )
         return next((_mark_time(service, *span) for span in spans), None)
     began_s, ended_s = locate_finding(
@@ -261,5 +261,6 @@ def _find_limit(faults: Sequence[InjectedFault], limits: Sequence[TimeLimit]) ->
     """The limit that applies while the machines of a round are down; limits without a machine apply in every round."""
     machines = {"", *(name for fault in faults for name in fault.targets)}
     if limits and all(fault.name in WITHOUT_OUTAGE for fault in faults):
-        return TimeLimit(service=limits[0].service, machine=faults[0].targets[0], seconds=0, formula=str(NO_OUTAGE))
+        owners = limits[0].model_dump(include={"service", "promised_s"})
+        return TimeLimit(**owners, machine=faults[0].targets[0], seconds=0, formula=str(NO_OUTAGE))
     return next((limit for limit in limits if limit.machine in machines), None)

@@ -66,7 +66,7 @@ SENTENCES = (
     Sentence("When", '"MACHINE" has the fault "FAULT" towards "OTHERS" for N seconds', "Any partition."),
     _limit("visitors are without pages", "Complete pages, on the LAN and at the public host.", PAGES),
     _limit("visitors are without the site", "Pages, and a small file that is requested more often.", VISITORS),
-    Sentence("Then", "visitors notice nothing", "The same, for no time at all.", services=VISITORS),
+    Sentence("Then", "visitors notice nothing", "No request fails or hangs; there is no tolerance.", services=VISITORS),
     _limit("editors cannot publish", "Posts and uploads.", EDITORS),
     _limit("the database is unavailable", "Reads and writes.", DATA),
     _limit("the files are unavailable", "Reads and writes on a worker.", ("nfs/read", "nfs/write")),

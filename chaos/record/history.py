@@ -233,6 +233,11 @@ class TimeLimit(Event):
     promised_s: Annotated[float | None, Field(ge=0)] = None
 
     @property
+    def has_tolerances(self) -> bool:
+        """An owner who allows no outage at all gets none forgiven."""
+        return self.promised_s != 0
+
+    @property
     def down_max_s(self) -> float:
         """How long all requests may fail."""
         return self.seconds if self.full_outage_s is None else self.full_outage_s
