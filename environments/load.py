@@ -129,14 +129,19 @@ def apply_changes(settings: dict[str, Any], changes: dict[str, Any], path: Path)
     errors += [
         InvalidSetting(f"without[{index}]", "expected the name of a table or a machine of the files in `extends`")
         for index, name in enumerate(left_out)
-        if name not in (*settings, *inherited)
+        if name not in (*settings, *inherited, "backup")
     ]
     if errors:
         raise EnvironmentInvalid(path, errors)
     kept = {key: value for key, value in settings.items() if key not in left_out}
     if inherited and "machines" in kept:
         kept["machines"] = [row for row in kept["machines"] if _get_name(row) not in left_out]
-    return merge_settings(kept, changes)
+    merged, before = merge_settings(kept, changes), settings.get("without")
+    # The choice to go without backups also holds for a file with a list of its own.
+    has_chosen = isinstance(before, list) and "backup" in before and "backup" not in settings
+    if has_chosen and isinstance(merged["without"], list) and "backup" not in merged["without"]:
+        merged["without"] = [*merged["without"], "backup"]
+    return merged
 
 
 def _list_machine_names(settings: dict[str, Any]) -> list[str]:

@@ -85,7 +85,8 @@ class Environment(Section):
     without: Annotated[
         tuple[str, ...],
         Field(
-            description="tables and machines of those files that this one leaves out",
+            description="tables and machines of those files that this one leaves out. `backup` is also the choice to "
+            "go without backups, whether or not those files have that table",
             examples=[["edge", "srv-tunnel01"]],
         ),
     ] = ()
@@ -103,7 +104,9 @@ class Environment(Section):
         PageCache | None, Field(description="if absent, WordPress renders each page for each request")
     ] = None
     mail: Annotated[Mail | None, Field(description="if absent, the site sends no e-mail without a plugin")] = None
-    backup: Annotated[Backup | None, Field(description="if absent, no backups of the site are made")] = None
+    backup: Annotated[Backup | None, Field(description="if absent, `check` fails, unless `without` has `backup`")] = (
+        None
+    )
     machine_backups: Annotated[
         MachineBackups | None, Field(description="if absent, Proxmox VE makes no backups of the machines")
     ] = None

@@ -76,7 +76,11 @@ def init(
     cloudflare_token: Annotated[str, typer.Option(help="Where its API token is: env:NAME or file:PATH.")] = "",
     page_cache: Annotated[str, typer.Option(metavar="yes|no", help="Cache public pages on the tunnel machines.")] = "",
     nas: Annotated[str, typer.Option(metavar="ADDRESS:/EXPORT", help="NAS for the site's files, or none.")] = "",
-    backup_repository: Annotated[str, typer.Option(help="restic's repository; a site on a NAS needs one.")] = "",
+    backup_repository: Annotated[
+        str, typer.Option(metavar="URL|none", help="restic's repository on another device; none for no backups.")
+    ] = "",
+    backup_private_key: Annotated[str, typer.Option(help="SSH key for an sftp: repository: file:PATH.")] = "",
+    backup_host_key: Annotated[str, typer.Option(help="Host key of its machine: ssh-ed25519 AAAA...")] = "",
 ) -> None:
     """Write the environment file of a new site.
 

@@ -5,6 +5,7 @@ import ssl
 from pathlib import Path
 from typing import Any
 
+from environments.backup_place import explain_own_device, list_own_devices
 from environments.load import EnvironmentInvalid, merge_settings, validate_settings
 from environments.secret import SECRET_LENGTH_MIN, SecretMissing, SecretRef
 from provisioning.init.prompt import InvalidAnswer
@@ -16,7 +17,9 @@ SETTINGS = {
     **{key: ("edge", key) for key in ("public_host", "account_id", "zone_id")},
     "cloudflare_token": ("edge", "api_token"),
 }
-OPTIONAL, REFERENCES = ("ca", "public_host"), ("token", "cloudflare_token")
+OPTIONAL, REFERENCES = ("ca", "public_host"), ("token", "cloudflare_token", "backup_private_key")
+# A valid login, in which one answer is checked.
+SFTP_KEYS = {"backup_private_key": "env:UNUSED", "backup_host_key": "ssh-ed25519 AAAA"}
 
 
 def parse_answer(design: dict[str, Any], key: str, answer: str) -> str:
@@ -24,7 +27,9 @@ def parse_answer(design: dict[str, Any], key: str, answer: str) -> str:
     if key == "nas":
         return _parse_nas(design, answer)
     if key == "backup_repository":
-        check_settings(merge_settings(design, {"backup": {"repository": answer, "password": "env:UNUSED"}}))
+        return _parse_repository(design, answer)
+    if key in SFTP_KEYS:
+        return _parse_sftp_key(design, key, answer)
     if key not in SETTINGS:
         return answer
     if key in OPTIONAL and answer.lower() in ("", "none"):
@@ -41,12 +46,45 @@ def parse_answer(design: dict[str, Any], key: str, answer: str) -> str:
 
 def _parse_nas(design: dict[str, Any], answer: str) -> str:
     if answer.lower() in ("", "none"):
+        if design["nfs"].get("server"):
+            raise InvalidAnswer("this design has its files on a NAS; expected ADDRESS:/EXPORT, or another design")
         return ""
     server, colon, path = answer.partition(":")
     if not colon:
         raise InvalidAnswer("expected its address and its export, such as 192.0.2.9:/mnt/tank/web; or none")
     check_settings(merge_settings(design, {"nfs": {"server": server, "path": path}}))
     return answer
+
+
+def _parse_repository(design: dict[str, Any], answer: str) -> str:
+    """Empty for `none`, and for no other answer."""
+    if answer.lower() == "none":
+        if design["nfs"].get("server"):
+            raise InvalidAnswer("a site on a NAS needs backups, because backups of machines lack its files")
+        return ""
+    expected = "expected one on another device, such as s3:https://HOST/BUCKET or sftp:USER@HOST:/FOLDER; or none"
+    if not answer:
+        raise InvalidAnswer(expected)
+    _check_backup(design, answer, SFTP_KEYS if answer.startswith("sftp:") else {})
+    if why := explain_own_device(answer, list_own_devices(validate_settings(design, Path()))):
+        raise InvalidAnswer(f"this repository {why}; {expected}")
+    return answer
+
+
+def _parse_sftp_key(design: dict[str, Any], key: str, answer: str) -> str:
+    value = _complete(key, answer)
+    _check_backup(design, "sftp:user@host:/folder", SFTP_KEYS | {key: value})
+    if key in REFERENCES:
+        try:
+            SecretRef(reference=value).reveal()
+        except SecretMissing as error:
+            raise InvalidAnswer(str(error)) from error
+    return value
+
+
+def _check_backup(design: dict[str, Any], repository: str, keys: dict[str, str]) -> None:
+    login = {key.removeprefix("backup_"): value for key, value in keys.items()}
+    check_settings(design | {"backup": {"repository": repository, "password": "env:UNUSED", **login}})
 
 
 def check_settings(settings: dict[str, Any]) -> None:

@@ -27,7 +27,14 @@ from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError
 from provisioning.init.answers import check_settings, parse_answer
 from provisioning.init.host import fit_to_host, list_nodes
 from provisioning.init.prompt import InvalidAnswer, NoAnswer, Questions, name_option, print_refusal
-from provisioning.init.questions import ask_for_access, ask_for_edge, ask_for_nas, ask_for_page_cache, ask_for_site
+from provisioning.init.questions import (
+    ask_for_access,
+    ask_for_backup,
+    ask_for_edge,
+    ask_for_nas,
+    ask_for_page_cache,
+    ask_for_site,
+)
 from provisioning.init.secrets import SecretsFolder
 from provisioning.init.versions import flatten, read_supported_versions
 from provisioning.remote.needs import list_remote_errors
@@ -60,16 +67,16 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
         raise NoAnswer(f"--design: expected one of {', '.join(designs)}")
     released = read_settings(FOLDER / f"{design_name}.toml")
     versions = read_supported_versions(released)
-    inherited = merge_settings(released, versions)
+    inherited = merge_settings(released, versions) | {"name": name}
     try:
-        check_settings(inherited | {"name": name})
+        check_settings(inherited)
     except InvalidAnswer as error:
         raise NoAnswer(f"the site's name: {error}") from error
     if file.exists():
         raise NoAnswer(f"{file.name} exists, and nothing was changed: edit it, or choose another name")
     if not os.access(folder, os.W_OK):
         raise NoAnswer(f"{folder.absolute()} cannot be written; run this in a folder of your own")
-    design = validate_settings(inherited | {"name": name}, file)
+    design = validate_settings(inherited, file)
     questions = replace(questions, parse=partial(parse_answer, inherited))
     questions.check_options()
     secrets = SecretsFolder(folder.absolute() / f"{name}.secrets")
@@ -83,19 +90,26 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
         settings = fit_to_host(design, reachable, machines, questions)
     except PARSE_ERRORS as error:
         raise HypervisorError(f"{reachable.api_url} returned something that Proxmox VE does not") from error
-    nas = ask_for_nas(design, questions, secrets, len(nodes))
+    nas = ask_for_nas(design, questions, len(nodes))
+    # The repository must be neither on this host nor on this NAS.
+    answered = merge_settings(inherited, {"hypervisor": access | settings["hypervisor"], "nfs": nas})
+    backup = ask_for_backup(design, replace(questions, parse=partial(parse_answer, answered)), secrets)
+    questions.require_options_used()
+    without += ["page_cache"] if design.page_cache and not cache else []
+    without += ["backup"] if backup is None else []
     passwords = {key: secrets.create_password(key.replace("_", "-")) for key in ("admin_password", "database_password")}
     settings |= {
         "name": name,
         "extends": [design_name],
-        "without": ["helm", *without, *(["page_cache"] if design.page_cache and not cache else [])],
+        "without": ["helm", *without],
         "hypervisor": access | settings["hypervisor"],
         "ssh": {"private_key": secrets.create_ssh_key("id_ed25519")},
         "wordpress": site | passwords,
         "chaos": {"allowed": design.chaos.allowed},
         **({"edge": edge} if edge else {}),
         **({"page_cache": cache} if cache else {}),
-        **nas,
+        **({"nfs": nas} if nas else {}),
+        **({"backup": backup} if backup else {}),
     }
     settings = merge_settings(versions, settings)
     parse_environment(apply_changes(released, settings, file), file)

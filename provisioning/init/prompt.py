@@ -2,7 +2,7 @@
 
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import typer
 
@@ -35,12 +35,14 @@ def name_option(key: str) -> str:
 class Questions:
     """`given` has the values of options by key. Without `interactive`, there is no prompt, and defaults apply.
 
-    `parse` makes a value of a key and its answer, or raises InvalidAnswer.
+    `parse` makes a value of a key and its answer, or raises InvalidAnswer. Copies share `asked`, the keys of the
+    questions so far.
     """
 
     given: Mapping[str, str]
     interactive: bool
     parse: Callable[[str, str], str] = lambda _key, answer: answer
+    asked: set[str] = field(default_factory=set)
 
     def assume(self, answers: Mapping[str, str]) -> "Questions":
         """Questions without a prompt, which have these answers unless an option has another."""
@@ -51,6 +53,11 @@ class Questions:
         for key, answer in self.given.items():
             self._parse_option(key, answer)
 
+    def require_options_used(self) -> None:
+        """Raise NoAnswer for options whose questions did not come up: the file would lack their values."""
+        if unused := [name_option(key) for key in self.given if key not in self.asked]:
+            raise NoAnswer(f"{', '.join(unused)}: of no use with the other answers; correct those, or leave it out")
+
     def _parse_option(self, key: str, answer: str) -> str:
         try:
             return self.parse(key, answer)
@@ -59,6 +66,7 @@ class Questions:
 
     def ask(self, key: str, question: str, default: str | None = None, *, hidden: bool = False) -> str:
         """A valid answer; the person is asked until there is one. Raises NoAnswer."""
+        self.asked.add(key)
         if key in self.given:
             return self._parse_option(key, self.given[key])
         while self.interactive:

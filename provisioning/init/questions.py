@@ -13,6 +13,7 @@ __all__ = [
     "NoAnswer",
     "Questions",
     "ask_for_access",
+    "ask_for_backup",
     "ask_for_edge",
     "ask_for_nas",
     "ask_for_page_cache",
@@ -77,21 +78,29 @@ def ask_for_page_cache(design: Environment, questions: Questions) -> dict[str, s
     return {"origin": str(design.page_cache.origin if design.page_cache else design.metallb.range.last)}
 
 
-def ask_for_nas(
-    design: Environment, questions: Questions, secrets: SecretsFolder, hosts: int
-) -> dict[str, dict[str, str]]:
-    """The tables [nfs] and [backup] for a NAS; none without one. Only an owner of several `hosts` is asked."""
-    if design.nfs.server or (hosts < 2 and "nas" not in questions.given):
+def ask_for_nas(design: Environment, questions: Questions, hosts: int) -> dict[str, str]:
+    """The keys of [nfs] for a NAS; none without one, or for the design's. Only an owner of several `hosts` is asked."""
+    if "nas" not in questions.given and (design.nfs.server or hosts < 2):
         return {}
     question = "NAS for the site's files, so that no lost host stops the site (ADDRESS:/EXPORT, or none)"
     server, _, path = questions.ask("nas", question, "none").partition(":")
-    if not path:
+    return {"server": server, "path": path} if path else {}
+
+
+def ask_for_backup(design: Environment, questions: Questions, secrets: SecretsFolder) -> dict[str, str] | None:
+    """The keys of [backup]: none for the design's repository, and None only for the answer `none`."""
+    usual = design.backup.repository if design.backup else None
+    question = "restic's repository for backups, on another device (or none)"
+    repository = questions.ask("backup_repository", question, usual)
+    if not repository:
+        return None
+    if repository == usual:
         return {}
-    tables = {"nfs": {"server": server, "path": path}}
-    if not design.backup or "backup_repository" in questions.given:
-        repository = questions.ask("backup_repository", "restic's repository for backups, on another device")
-        tables["backup"] = {"repository": repository, "password": secrets.create_password("backup-password")}
-    return tables
+    keys = {"repository": repository, "password": secrets.create_password("backup-password")}
+    if repository.startswith("sftp:"):
+        keys["private_key"] = questions.ask("backup_private_key", "SSH key for the login there (file:PATH)")
+        keys["host_key"] = questions.ask("backup_host_key", "Its host key (ssh-ed25519 AAAA…, from ssh-keyscan)")
+    return keys
 
 
 def _ask_for_secret(key: str, question: str, usual: SecretRef, questions: Questions, secrets: SecretsFolder) -> str:

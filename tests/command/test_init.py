@@ -1,5 +1,6 @@
 """`haproof init` writes a valid file that fits the host, and asks only for the rest."""
 
+import io
 import stat
 import tomllib
 from types import SimpleNamespace
@@ -7,13 +8,16 @@ from unittest import mock
 
 import pytest
 
+from environments.backup_place import lacks_choice
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from provisioning.actions.machines import TEMPLATE_TAG
 from provisioning.clients.proxmox import HypervisorError, Vm
 from provisioning.init.command import write_file
 from provisioning.init.prompt import NoAnswer, Questions
+from provisioning.init.secrets import SecretsFolder
 
 GIVEN = {"api_url": "192.0.2.5", "token": "env:PVE_TOKEN", "admin_email": "me@example.net"}
+REPOSITORY = "s3:https://s3.example.net/blog"
 
 
 def create_vm(vmid, *tags, name="other"):
@@ -46,7 +50,10 @@ def host(monkeypatch):
 
 
 def init(folder, design="seed", **given):
-    return load_environment(write_file("blog", design, Questions(GIVEN | given, interactive=False), folder))
+    """None leaves an option out."""
+    options = GIVEN | {"backup_repository": REPOSITORY} | given
+    options = {key: value for key, value in options.items() if value is not None}
+    return load_environment(write_file("blog", design, Questions(options, interactive=False), folder))
 
 
 @pytest.mark.parametrize("design", ["seed", "ha-seed"])
@@ -104,7 +111,11 @@ def test_design_with_a_page_cache_has_it_unless_refused(host, tmp_path, monkeypa
 def test_nas_is_offered_to_owners_of_several_hosts_and_needs_backups(host, tmp_path):
     host.node_names, given = ["alpha", "beta"], {"node": "alpha", "nas": "172.31.0.5:/volume1/web/"}
     with pytest.raises(NoAnswer, match="add --backup-repository"):
-        init(tmp_path, **given)
+        init(tmp_path, **given, backup_repository=None)
+    with pytest.raises(NoAnswer, match="a site on a NAS needs backups"):
+        init(tmp_path, **given, backup_repository="none")
+    with pytest.raises(NoAnswer, match="is on the NAS"):
+        init(tmp_path, **given, backup_repository="rest:http://172.31.0.5/")
     with pytest.raises(NoAnswer, match="--nas: expected its address and its export"):
         init(tmp_path, **given | {"nas": "172.31.0.5"})
     environment = init(tmp_path, **given, backup_repository="rest:http://192.0.2.7/")
@@ -130,7 +141,8 @@ def test_any_title_is_kept(host, tmp_path, title):
 def test_person_is_asked_only_for_the_rest(host, tmp_path, monkeypatch):
     host.node_names = ["alpha", "beta"]
     cloudflare = ["WWW.example.net", "a" * 32, "b" * 32, "typed Cloudflare token"]
-    typed = iter(["192.0.2.5", "", "", "typed token", "", "", "me@example.net", *cloudflare, "", "gamma", "beta", ""])
+    rest = ["", "gamma", "beta", "", REPOSITORY]
+    typed = iter(["192.0.2.5", "", "", "typed token", "", "", "me@example.net", *cloudflare, *rest])
     monkeypatch.setattr("typer.prompt", lambda _, default, **__: next(typed) or default)
     environment = load_environment(write_file("blog", "seed", Questions({}, interactive=True), tmp_path))
     edge = environment.public_side
@@ -147,6 +159,11 @@ def test_person_is_asked_only_for_the_rest(host, tmp_path, monkeypatch):
         ({"public_host": "www.example.net"}, "add --account-id"),
         ({"admin_email": "me"}, "^--admin-email: expected an e-mail address"),
         ({"token": "made-up-token"}, "never the secret itself"),
+        ({"backup_repository": None}, "no terminal to ask at; add --backup-repository"),
+        ({"backup_repository": "rest:http://192.0.2.5:8000/"}, "is on a host of the site's machines"),
+        ({"backup_repository": "sftp:me@192.0.2.7:/blog"}, "add --backup-private-key"),
+        ({"backup_host_key": "ssh-ed25519 AAAA"}, "^--backup-host-key: of no use"),
+        ({"zone_id": "b" * 32, "cloudflare_token": "env:PVE_TOKEN"}, "^--zone-id, --cloudflare-token: of no use"),
         ({"design": "../seed"}, "--design: expected one of"),
     ],
 )
@@ -186,6 +203,7 @@ def test_wrong_answer_is_explained_and_asked_again(host, tmp_path, monkeypatch, 
         ("example.net", "32 characters", "b" * 32),
         ("tiny", "at least 8", "typed Cloudflare token"),
         ("maybe", "one of yes, no", answer),
+        ("no", "is a path on the file server", "none"),
     ]
     environment = type_answers(monkeypatch, tmp_path, [one for wrong, _, right in dialogue for one in (wrong, right)])
     assert (environment.wordpress.admin_user, bool(environment.page_cache)) == ("maria", has_cache)
@@ -197,7 +215,7 @@ def test_wrong_answer_is_explained_and_asked_again(host, tmp_path, monkeypatch, 
 def test_access_is_tried_before_other_questions_and_its_answers_are_kept(host, tmp_path, monkeypatch, capsys):
     host.client.nodes = mock.Mock(side_effect=[HypervisorError("check hypervisor.api_url"), ["alpha"], ["alpha"]])
     answers = ["192.0.2.4", "", "me@pve!a", "typed token", "192.0.2.5", "", "", "", "", "", "me@example.net", "", ""]
-    access = type_answers(monkeypatch, tmp_path, answers).hypervisor
+    access = type_answers(monkeypatch, tmp_path, [*answers, REPOSITORY]).hypervisor
     assert (access.api_url.host, access.token_id, access.token.reveal()) == ("192.0.2.5", "me@pve!a", "typed token")
     assert capsys.readouterr().err == "  check --api-url\n"
 
@@ -210,3 +228,37 @@ def test_wrong_argument_is_refused_before_the_first_question(host, tmp_path, mon
     with pytest.raises(NoAnswer, match=message):
         type_answers(monkeypatch, tmp_path, [], **given)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("design", ["seed", "ha-seed"])
+def test_repository_of_the_option_is_in_the_file(host, tmp_path, design):
+    backup = init(tmp_path, design).backup
+    assert (backup.repository, backup.password.path.name) == (REPOSITORY, "backup-password")
+
+
+def test_sftp_repository_gets_its_keys(host, tmp_path):
+    key = SecretsFolder(tmp_path / "keys").create_ssh_key("backup")
+    login = {"backup_private_key": key, "backup_host_key": "ssh-ed25519 AAAAC3Nza"}
+    backup = init(tmp_path, backup_repository="sftp:me@192.0.2.7:/blog", **login).backup
+    assert [str(backup.private_key), backup.host_key] == [*login.values()]
+
+
+def test_only_a_typed_none_goes_without_backups(host, tmp_path, monkeypatch):
+    typed = io.StringIO("\n \nn\nnone\n")
+    monkeypatch.setattr("sys.stdin", typed)
+    given = GIVEN | {"ca": "none", "token_id": "me@pve!a", "title": "Blog", "admin_user": "me"}
+    given |= {"public_host": "none", "page_cache": "no"}
+    environment = load_environment(write_file("blog", "seed", Questions(given, interactive=True), tmp_path))
+    assert (environment.backup, lacks_choice(environment), typed.read()) == (None, False, "")
+    (tmp_path / "test.toml").write_text('extends = ["blog.toml"]\nwithout = ["chaos"]')
+    assert not lacks_choice(load_environment(tmp_path / "test.toml"))
+
+
+def test_options_override_a_design_with_a_nas_and_backups(host, tmp_path, monkeypatch):
+    monkeypatch.setattr("provisioning.init.command.import_provider", lambda _: SimpleNamespace(enter=lambda **_: None))
+    host.node_names, given = ["pve"], {"cloudflare_token": "env:PVE_TOKEN", "backup_repository": None}
+    with pytest.raises(NoAnswer, match="--nas: this design has its files on a NAS"):
+        init(tmp_path, "nas", nas="none", **given)
+    environment = init(tmp_path, "nas", nas="172.31.0.6:/web", **given)
+    assert str(environment.nfs.server) == "172.31.0.6"
+    assert environment.backup == load_environment(find_environment("nas")).backup

@@ -72,7 +72,7 @@ def read_lab_values() -> dict[str, Any]:
 def write_guide_file(file: Path) -> None:
     """Write seed.toml with the lab's addresses, secrets and versions."""
     lab = read_lab_values()
-    values = {"extends": ["seed"], "name": NAME}
+    values = {"extends": ["seed"], "without": ["backup"], "name": NAME}
     values |= {key: value for key, value in lab.items() if matches(key, FROM_LAB)}
     for section in ("ndb", "helm", "edge"):  # the mirror's repositories are flat
         values |= {f"{section}.packages.suite": "/", f"{section}.packages.components": []}
@@ -90,6 +90,7 @@ def list_init_arguments() -> list[str]:
     keys = ("hypervisor.api_url", "hypervisor.ca", "hypervisor.token", "edge.public_host", "edge.account_id")
     options = {key.partition(".")[2]: lab[key] for key in (*keys, "edge.zone_id")}
     options |= {"cloudflare_token": lab["edge.api_token"], "admin_email": lab["edge.admin_emails"][0]}
+    options |= {"backup_repository": "none"}  # `add_planned_lines` adds backups
     return ["init", NAME, *(f"--{key.replace('_', '-')}={value}" for key, value in options.items())]
 
 
