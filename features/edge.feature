@@ -60,14 +60,12 @@ Feature: The public side
 
     @acceptance @P10
     Scenario: An administrator's password and cookies achieve nothing outside Access
-      Given a site with public forms
-      And a login form of its own, as a shop has
+      Given a login form of its own, as a shop has
       Then the administrator's password and cookies work inside, and not at the public host
 
     @acceptance
     Scenario: An administrator who has passed Access uses the open paths
-      Given a site with public forms
-      And the session of a visitor who is logged in
+      Given the session of a visitor who is logged in
       Then after the site's own login, the dashboard's requests to open paths are accepted
 
   Rule: The administration is behind a login that only authorised addresses pass

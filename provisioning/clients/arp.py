@@ -56,15 +56,20 @@ def parse_arping(text: str) -> set[str]:
     return {mac.lower() for mac in re.findall(r"[0-9A-Fa-f]{2}(?::[0-9A-Fa-f]{2}){5}", text)}
 
 
-def find_segment(address: IPv4Address) -> RunnerInterface | None:
-    """The runner's interface on the segment of `address`; None if a router is in between, or there is no route."""
+def read_route(address: IPv4Address) -> dict[str, str]:
+    """The runner's route to `address`, with the keys of `ip -j route`; empty if there is none. Nothing is sent."""
     try:
         done = subprocess.run(
             ["ip", "-j", "route", "get", str(address)], capture_output=True, text=True, check=True, timeout=5
         )
     except (FileNotFoundError, subprocess.CalledProcessError, subprocess.TimeoutExpired):
-        return None
-    route = json.loads(done.stdout)[0]
+        return {}
+    return dict(json.loads(done.stdout)[0])
+
+
+def find_segment(address: IPv4Address) -> RunnerInterface | None:
+    """The runner's interface on the segment of `address`; None if a router is in between, or there is no route."""
+    route = read_route(address)
     if "gateway" in route or "prefsrc" not in route or route.get("type") == "local":
         return None
     return RunnerInterface(str(route["dev"]), IPv4Address(route["prefsrc"]))

@@ -2,7 +2,7 @@
 
 For a request, Access takes the application with the longest path. A policy with the decision `bypass` lets everybody
 pass. provisioning/php/access.php keeps administrators out of these paths, so they are opened after the replicas have
-got the setting, and closed before they lose it.
+got that file.
 """
 
 from collections.abc import Iterator, Sequence

@@ -54,7 +54,7 @@ def create_settings(environment: Environment) -> dict[str, Any]:
     return {
         "vip": str(site.vip),
         "hosts": [edge.public_host, *edge.former_hosts] if edge else [],
-        "open_paths": OPEN_PATHS if edge and edge.public_forms else (),
+        "open_paths": OPEN_PATHS,  # also while Access protects them: an owner may open them at Cloudflare
         "internet_access": site.internet_access,
         "mail": mail.model_dump(include={"host", "port", "security", "user", "sender"}) if mail else None,
     }

@@ -1,10 +1,13 @@
 <?php
 /**
- * With `edge.public_forms`: passwords and cookies of staff work at the public host only after a login at Access.
+ * Passwords and cookies of staff work at the public host only after a login at Access.
  *
  * The dashboard itself uses the open paths and the REST API, for which Access checks nothing. So on a path that Access
  * protects, the site signs the visitor's Access cookie, and returns the signature in a cookie of its own. On other
  * paths, both cookies together show that the visitor has passed Access. This needs no connection to Cloudflare.
+ *
+ * A program with a service token has no Access cookie, so the site signs an expiry time for it. Only the path of the
+ * request shows that it has passed Access. No header does: on other paths, a visitor could send any.
  */
 
 namespace Haproof\Access;
@@ -14,14 +17,19 @@ use function Haproof\setting;
 
 const ACCESS_COOKIE = 'CF_Authorization';
 const SIGNATURE_COOKIE = 'haproof_access';
+const TOKEN_PASSAGE_S = 12 * 3600; // a nonce of WordPress is sure to last as long
 // A user with one of these is staff. Subscribers and customers have none.
 const STAFF_CAPABILITIES = [
-    'activate_plugins', 'create_users', 'delete_users', 'edit_pages', 'edit_posts', 'edit_theme_options', 'edit_users',
-    'export', 'import', 'install_plugins', 'list_users', 'manage_options', 'manage_woocommerce', 'moderate_comments',
-    'promote_users', 'unfiltered_html', 'upload_files',
+    'activate_plugins', 'create_users', 'delete_others_pages', 'delete_others_posts', 'delete_pages', 'delete_plugins',
+    'delete_posts', 'delete_themes', 'delete_users', 'edit_others_pages', 'edit_others_posts', 'edit_pages',
+    'edit_plugins', 'edit_posts', 'edit_products', 'edit_shop_coupons', 'edit_shop_orders', 'edit_theme_options',
+    'edit_themes', 'edit_users', 'export', 'import', 'install_plugins', 'install_themes', 'list_users',
+    'manage_categories', 'manage_links', 'manage_options', 'manage_woocommerce', 'moderate_comments', 'promote_users',
+    'publish_pages', 'publish_posts', 'remove_users', 'switch_themes', 'unfiltered_html', 'update_core',
+    'update_plugins', 'update_themes', 'upload_files', 'view_woocommerce_reports',
 ];
 
-/** Whether the script that Apache runs is one that Access protects. */
+/** Whether the script that Apache runs is one that Access protects, with or without `edge.public_forms`. */
 function is_protected_script(): bool
 {
     $script = $_SERVER['SCRIPT_NAME'] ?? '';
@@ -52,21 +60,28 @@ function read_expiry(): int
     return is_int($claims['exp'] ?? null) ? $claims['exp'] : 0;
 }
 
-function create_signature(): string
+/** The signature of the Access cookie, or else of `$expiry`, with which it then starts. */
+function create_signature(int $expiry): string
 {
-    return hash_hmac('sha256', SIGNATURE_COOKIE . read_cookie(ACCESS_COOKIE), wp_salt('secure_auth'));
+    if (read_expiry() > time()) {
+        return hash_hmac('sha256', SIGNATURE_COOKIE . read_cookie(ACCESS_COOKIE), wp_salt('secure_auth'));
+    }
+    return "$expiry." . hash_hmac('sha256', "service token until $expiry", wp_salt('secure_auth'));
 }
 
 function has_signature(): bool
 {
-    return read_expiry() > time() && hash_equals(create_signature(), read_cookie(SIGNATURE_COOKIE));
+    $signature = read_cookie(SIGNATURE_COOKIE);
+    $expiry = (int) strstr($signature, '.', true);
+    return max(read_expiry(), $expiry) > time() && hash_equals(create_signature($expiry), $signature);
 }
 
 function send_signature(): void
 {
-    if (read_expiry() > time() && !has_signature()) {
-        $options = ['path' => '/', 'secure' => true, 'httponly' => true, 'samesite' => 'Lax'];
-        setcookie(SIGNATURE_COOKIE, create_signature(), ['expires' => read_expiry()] + $options);
+    if (!has_signature()) {
+        $expiry = read_expiry() > time() ? read_expiry() : time() + TOKEN_PASSAGE_S;
+        $options = ['expires' => $expiry, 'path' => '/', 'secure' => true, 'httponly' => true, 'samesite' => 'Lax'];
+        setcookie(SIGNATURE_COOKIE, create_signature($expiry), $options);
     }
 }
 
@@ -78,7 +93,7 @@ function is_locked_out($user): bool
         && !has_signature();
 }
 
-/** Runs before any plugin can check a login, so that none of them sees these cookies. */
+/** Runs before the hooks of plugins, so that none of them sees these cookies. */
 function drop_staff_cookies(): void
 {
     foreach ([AUTH_COOKIE, SECURE_AUTH_COOKIE, LOGGED_IN_COOKIE] as $name) {
@@ -86,6 +101,19 @@ function drop_staff_cookies(): void
         if ($login !== '' && is_locked_out(get_user_by('login', $login))) {
             unset($_COOKIE[$name]);
         }
+    }
+    // Some plugins ask for the user while they load, and some take a cookie's value from a parameter.
+    if (is_locked_out($GLOBALS['current_user'] ?? null)) {
+        wp_set_current_user(0);
+    }
+    add_hook('auth_cookie_valid', fn($cookie, $user) => stop_staff($user), PHP_INT_MIN, 2);
+}
+
+/** For actions of WordPress that no filter can refuse. */
+function stop_staff($user): void
+{
+    if (is_locked_out($user)) {
+        wp_die('Open /wp-admin/ in this browser and log in at Cloudflare Access. Then try again.', 403);
     }
 }
 
@@ -130,6 +158,7 @@ if (!is_protected_script()) {
     add_hook('check_password', 'Haproof\Access\refuse_password', PHP_INT_MAX, 4);
     add_hook('authenticate', 'Haproof\Access\refuse_login', PHP_INT_MAX);
     add_hook('allow_password_reset', 'Haproof\Access\refuse_reset', PHP_INT_MAX, 2);
+    add_hook('password_reset', 'Haproof\Access\stop_staff', PHP_INT_MIN);
     add_hook('site_url', 'Haproof\Access\redirect_link');
     add_hook('logout_url', 'Haproof\Access\redirect_link');
     foreach (['postpass', 'logout'] as $action) {

@@ -8,7 +8,7 @@ require_once __DIR__ . '/page-cache.php';
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
 require_once __DIR__ . '/stock.php';
-if (setting('open_paths') && is_external()) {
+if (is_external()) {
     require_once __DIR__ . '/access.php';
 }
 // Drills record which replica has responded. The public does not learn the names of nodes.

@@ -23,7 +23,8 @@ def change(environment, section, **values):
 def run_php(environment, host, code, folder=php.SOURCES, script_name="/index.php"):
     """The output of `code` after the configuration, which the image evaluates in the same way. A warning fails."""
     variables = {"WORDPRESS_CONFIG_EXTRA": php.extra_configuration(environment, str(folder))}
-    script = f"$_SERVER['SCRIPT_NAME'] = '{script_name}'; eval(getenv('WORDPRESS_CONFIG_EXTRA')); {code}"
+    script = f"$_SERVER['SCRIPT_NAME'] = $_SERVER['REQUEST_URI'] = '{script_name}';"
+    script += f"eval(getenv('WORDPRESS_CONFIG_EXTRA')); {code}"
     command = [shutil.which("php"), "-n", "-d", "display_errors=stderr", "-d", "error_reporting=-1", "-r", script]
     variables |= {"HTTP_HOST": host} if host else {}
     done = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
@@ -159,5 +160,4 @@ def test_installer_sends_no_request_to_the_public_host(environment, script, url,
         $response = $hook['function'](...array_slice([$response, [], '{url}'], 0, $hook['accepted_args']));
     }}
     echo json_encode($response === false);"""
-    environment = change(environment, "edge", public_forms=False)
     assert json.loads(run_php(environment, PUBLIC, code, script_name=script)) == is_sent
