@@ -23,6 +23,7 @@ pytest_plugins = [
     "steps.own_drills",
     "steps.own_site",
     "steps.machines",
+    "steps.ndb_ports",
     "steps.hosts",
     "steps.cluster.nodes",
     "steps.cluster.pods",

@@ -2,9 +2,10 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import cached_property
 
-from common.ndb_status import MANAGEMENT_PORT, read_node_states
-from environments.model import Machine
+from chaos.record.login import build_login
+from common.ndb_status import StatusChannel
 from provisioning.actions.ndb import MemberState, NdbCluster, has_joined
 from provisioning.actions.sql_node import Database
 
@@ -23,7 +24,7 @@ class MemberWatch:
     def read(self) -> Mapping[int, MemberState]:
         """The members' states by node id; raises ActionFailed.
 
-        The first call only logs in: a single check needs no access to the management servers' port.
+        The first call only logs in: a single check needs no lasting sessions.
         """
         known = self._known
         seen = self._look() if known else []
@@ -34,13 +35,17 @@ class MemberWatch:
         self._known = (seen if any(seen) and seen == self._look() else [], members)
         return members
 
-    def _look(self) -> list[dict[int, str]]:
-        return [self._ask(server) for server in self._ndb.management]
+    @cached_property
+    def _channels(self) -> list[StatusChannel]:
+        return [StatusChannel(build_login(self._ndb.shell, server)) for server in self._ndb.management]
 
-    def _ask(self, server: Machine) -> dict[int, str]:
-        host = str(self._ndb.environment.address(server))
+    def _look(self) -> list[dict[int, str]]:
+        return [self._ask(channel) for channel in self._channels]
+
+    @staticmethod
+    def _ask(channel: StatusChannel) -> dict[int, str]:
         try:
-            return read_node_states(host, MANAGEMENT_PORT, TIMEOUT_S, "NDB MGM API")
+            return channel.read_node_states(TIMEOUT_S, "NDB MGM API")
         except OSError:
             return {}
 

@@ -52,3 +52,10 @@ Feature: Machines on the hypervisor
     Scenario: Machines of other networks are out of reach
       When each of them calls the machines that are in none of its networks
       Then none of those answers
+
+  Rule: NDB has no passwords, so its ports are for its members
+
+    @acceptance @P8
+    Scenario: NDB's ports are closed to other computers
+      When this computer calls every port at which NDB listens
+      Then none of these ports accepts the call

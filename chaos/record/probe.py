@@ -34,7 +34,7 @@ from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
 from common.cdn import explain_stored
 from common.cpu_priority import prioritize_thread
-from common.ndb_status import read_node_states
+from common.ndb_status import StatusChannel
 from common.page import Listing, explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS, REPLICA_HEADER, CacheResult, read_cache_label
 from common.tls import create_tls_context
@@ -458,29 +458,39 @@ class ApiProbe(KeepAliveProbe):
         return context
 
 
-class DataNodeProbe(NetworkProbe):
-    """Ask a management server whether the data node `node_id` has started.
+class DataNodeProbe(ServiceProbe):
+    """Ask a management server whether the data node `node_id` has started; `logins` has ssh's command for each.
 
-    The servers at `other_hosts` are asked if the first is down, or has just started and has no contact yet.
+    The other servers are asked if the first is down, or has just started and has no contact yet.
     """
 
     kind: Literal["data-node"] = "data-node"
     node_id: int
-    other_hosts: tuple[str, ...] = ()
+    logins: tuple[tuple[str, ...], ...]
+
+    @cached_property
+    def _channels(self) -> list[StatusChannel]:
+        return [StatusChannel(login) for login in self.logins]
 
     def check(self) -> None:
-        """Opens a connection each time, as these probes are rare."""
-        hosts, state, errors = (self.host, *self.other_hosts), "", []
-        for host in hosts:
+        """Keeps a session with every server, so that no login delays the first probe after the loss of one."""
+        state, errors = "", []
+        for channel in self._channels:
+            channel.open()
+        for channel in self._channels:
             try:
-                if (state := self._read_state(host, self.timeout_s / len(hosts))) == "STARTED":
-                    return
+                states = channel.read_node_states(self.timeout_s / len(self.logins), "NDB")
             except OSError as error:
                 errors.append(error)
+                continue
+            if (state := states.get(self.node_id, "unknown to the management server")) == "STARTED":
+                return
         raise OSError(state) if state else errors[0]
 
-    def _read_state(self, host: str, timeout_s: float) -> str:
-        return read_node_states(host, self.port, timeout_s, "NDB").get(self.node_id, "unknown to the management server")
+    def close(self) -> None:
+        """End the sessions."""
+        for channel in self._channels:
+            channel.close()
 
 
 class SshProbe(ServiceProbe):

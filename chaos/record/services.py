@@ -1,4 +1,4 @@
-"""The probes and writers of a drill. Replicas, files and DNS are probed on workers, the rest from this computer."""
+"""The probes and writers of a drill. Replicas, files, DNS and data nodes are probed by SSH, the rest directly."""
 
 import base64
 import json
@@ -15,6 +15,7 @@ from chaos.nas import NFS_PORT as NFS_PORT  # noqa: PLC0414 - its former place
 from chaos.record.browser import list_files
 from chaos.record.history import NOT_MOUNTED
 from chaos.record.ledger import DrillData
+from chaos.record.login import build_login
 from chaos.record.probe import (
     AnyProbe,
     ApiProbe,
@@ -33,7 +34,6 @@ from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWrit
 from chaos.services import ORIGIN, PUBLIC_LONG_TIMEOUT, READER_OF
 from chaos.state import TargetState
 from chaos.timers import EDITOR_TIMEOUT_S
-from common.ndb_status import MANAGEMENT_PORT
 from common.own_pages import find_own_pages
 from common.page import Listing, explain_incomplete_page, find_passages
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -300,13 +300,11 @@ def _database_probes(environment: Environment, ndb: NdbCluster) -> list[SqlProbe
         timeout_s=4,
         interval_s=INTERVAL_S,
     )
-    manager, *other_managers = _list_addresses(environment, Role.NDB_MANAGEMENT)
+    logins = tuple(build_login(ndb.shell, server) for server in ndb.management)
     members = [
         DataNodeProbe(
             service=f"ndb/{machine.name}",
-            host=manager,
-            other_hosts=tuple(other_managers),
-            port=MANAGEMENT_PORT,
+            logins=logins,
             node_id=ndb.node_id(machine),
             interval_s=SLOW_INTERVAL_S,
         )
@@ -323,7 +321,7 @@ def create_replica_probe(environment: Environment, shell: Shell, worker: Machine
     )
     return SshProbe(
         service=f"pod/{worker.name}",
-        command=build_ssh_command(environment, shell, worker, script),
+        command=build_ssh_command(shell, worker, script),
         interval_s=SLOW_INTERVAL_S,
         timeout_s=5,
         restart_s=10,
@@ -345,7 +343,7 @@ def _file_and_dns_probes(
     return tuple(
         SshProbe(
             service=service,
-            command=build_ssh_command(environment, shell, worker, script),
+            command=build_ssh_command(shell, worker, script),
             interval_s=SLOW_INTERVAL_S,
             timeout_s=3,
         )
@@ -353,12 +351,9 @@ def _file_and_dns_probes(
     )
 
 
-def build_ssh_command(environment: Environment, shell: Shell, machine: Machine, script: str) -> tuple[str, ...]:
+def build_ssh_command(shell: Shell, machine: Machine, script: str) -> tuple[str, ...]:
     """The command that runs a bash script as root on a machine; it exits within seconds if the machine is down."""
-    short_timeouts = {"ConnectTimeout": "2", "ServerAliveInterval": "1", "ServerAliveCountMax": "3"}
-    # The default post-quantum key exchange takes 0.1 s on a busy machine, and nothing here is secret.
-    options = shell.options(**short_timeouts, KexAlgorithms="^curve25519-sha256")
-    return ("ssh", *options, str(environment.address(machine)), f"sudo -n bash -c {shlex.quote(script)}")
+    return (*build_login(shell, machine), f"sudo -n bash -c {shlex.quote(script)}")
 
 
 def plan_writes(

@@ -202,7 +202,7 @@ class NodesPrepared:
             key=str(self.shell.key),
             known_hosts=str(self.shell.state.known_hosts),
             kubernetes=self._kubernetes,
-            ndb=self._ndb,
+            ndb=self._ndb.model_copy(update={"other_addresses": list_ndb_clients(self.environment, leaving)}),
             helm=self._helm,
             tunnel=self._sources.get("cloudflared"),
             nfs=nfs_job(self.environment, leaving).model_copy(update=self._describe_files()),
@@ -408,6 +408,17 @@ def nfs_job(environment: Environment, former: Iterable[str] = ()) -> NfsJob:
         root_squash=nfs.root_squash,
         backups=environment.backup is not None,
     )
+
+
+def list_ndb_clients(environment: Environment, leaving: Iterable[str] = ()) -> tuple[str, ...]:
+    """The addresses that may reach NDB's ports; `leaving` has those of all machines that this build removes.
+
+    A removed machine in the data nodes' networks may be an SQL node that serves the site until it stops.
+    """
+    members = {address for machine in environment.with_role(*NDB_ROLES) for address in machine.addresses.values()}
+    cards = [card for machine in environment.with_role(Role.NDB_DATA) for card in environment.interfaces(machine)]
+    members |= {address for address in map(IPv4Address, leaving) if any(address in card.network for card in cards)}
+    return tuple(map(str, sorted(members)))
 
 
 def ndb_members(

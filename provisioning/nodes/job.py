@@ -81,7 +81,10 @@ class NdbMember(JobPart):
 
 
 class NdbJob(JobPart):
-    """Settings for the machines of the NDB cluster."""
+    """Settings for the machines of the NDB cluster.
+
+    `other_addresses` may reach NDB's ports too: those of members' further cards, and of members that are leaving.
+    """
 
     source: AptSourceJob
     replicas: int
@@ -93,6 +96,7 @@ class NdbJob(JobPart):
     management: tuple[NdbMember, ...]
     data: tuple[NdbMember, ...]
     sql: tuple[NdbMember, ...]
+    other_addresses: tuple[str, ...] = ()
 
 
 class NfsJob(JobPart):

@@ -5,7 +5,8 @@ It does not start them, because the order across machines matters (see `provisio
 
 from pyinfra.operations import files, server, systemd
 
-from provisioning.nodes.common import add_source, install_packages, write_file, write_unit_file
+from provisioning.nodes import ndb_firewall
+from provisioning.nodes.common import add_source, install_packages, load_rules, write_file, write_unit_file
 from provisioning.nodes.job import Job, NdbJob, NodeJob
 from provisioning.nodes.packages import DATA_PACKAGES, MANAGEMENT_PACKAGES
 from provisioning.nodes.texts import SQL_PACKAGES, connect_string, digest, member, ndb_config, render
@@ -20,6 +21,7 @@ DEAD_CLIENTS = {"tcp_keepalive_time": 60, "tcp_keepalive_intvl": 10, "tcp_keepal
 def prepare_management(job: Job, node: NodeJob) -> None:
     """The management server, with the only copy of the cluster's configuration."""
     config = ndb_config(job.ndb, node.role, node.name)
+    close_ports(job.ndb)
     install(job.ndb, MANAGEMENT_PACKAGES)
     write_file("write the cluster's configuration", CONFIG, config)
     unit("ndb_mgmd", render("ndb_mgmd.service.j2", config=CONFIG, digest=digest(config), **common(job, node)))
@@ -28,6 +30,7 @@ def prepare_management(job: Job, node: NodeJob) -> None:
 def prepare_data(job: Job, node: NodeJob) -> None:
     """A data node; it gets its configuration from the management server."""
     config = ndb_config(job.ndb, node.role, node.name)
+    close_ports(job.ndb)
     install(job.ndb, DATA_PACKAGES)
     unit("ndbmtd", render("ndbmtd.service.j2", digest=digest(config), **common(job, node)))
 
@@ -50,7 +53,16 @@ def prepare_sql(job: Job, node: NodeJob) -> None:
 
 def common(job: Job, node: NodeJob) -> dict[str, object]:
     """Values for the templates of all units."""
-    return {"ndb": job.ndb, "member": member(job.ndb, node.name), "connect": connect_string(job.ndb)}
+    own = member(job.ndb, node.name)
+    return {"ndb": job.ndb, "member": own, "connect": connect_string(job.ndb), "rules": ndb_firewall.RULES}
+
+
+def close_ports(job: NdbJob) -> None:
+    """Load the firewall. The members' connections stay open, and nothing restarts."""
+    name, rules = ndb_firewall.UNIT, ndb_firewall.RULES
+    text = render(f"{name}.service.j2", rules=rules, table=ndb_firewall.TABLE)
+    write_unit_file(f"write unit {name}", f"/etc/systemd/system/{name}.service", text, unit=name)
+    load_rules("NDB's firewall", name, rules, ndb_firewall.render_rules(job))
 
 
 def install(job: NdbJob, wanted: list[str]) -> None:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -31,6 +31,7 @@ from chaos.record.probe import (
 )
 from chaos.record.sql import SiteDatabase
 from common.poll import NotYet, poll
+from tests.support.ndb_login import create_login
 from tests.support.processes import list_children
 from tests.support.served import run_server
 
@@ -221,24 +222,24 @@ def test_hung_program_is_restarted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("state", "error"), [("STARTED", ""), ("NO_CONTACT", "OSError: NO_CONTACT")])
-@pytest.mark.parametrize("hosts", [["127.0.0.1"], ["127.0.0.2", "127.0.0.1"], ["127.0.0.1", "127.0.0.2"]], ids=str)
-def test_data_node_is_up_if_management_server_reports_it_started(state: str, error: str, hosts: list[str]) -> None:
-    """The server at 127.0.0.2 is down."""
-    reply = f"node status\nnodes: 1\nnode.2.type: NDB\nnode.2.status: {state}\n\n"
-    with socket.create_server(("127.0.0.1", 0)) as server:
+@pytest.mark.parametrize("servers", [["up"], ["down", "up"], ["up", "down"]], ids=str)
+def test_data_node_is_up_if_management_server_reports_it_started(state, error, servers, tmp_path):
+    (tmp_path / "up").write_text(f"nodes: 1\nnode.2.type: NDB\nnode.2.status: {state}\n")
+    logins = [create_login(tmp_path / name) for name in servers]
+    with closing(DataNodeProbe(service="ndb/a", logins=logins, node_id=2, timeout_s=30)) as probe:
+        assert [run_probe(probe, 0.0).error for _ in range(3)] == [error] * 3
+    assert (tmp_path / "up.logins").read_text() == "\n"
 
-        def serve() -> None:
-            connection, _ = server.accept()
-            with connection:
-                connection.recv(100)
-                connection.sendall(reply.encode())
 
-        thread = threading.Thread(target=serve)
-        thread.start()
-        port = int(server.getsockname()[1])
-        probe = DataNodeProbe(service="ndb/a", host=hosts[0], other_hosts=hosts[1:], port=port, node_id=2)
-        assert run_probe(probe, 0.0).error == error
-        thread.join()
+def test_data_node_probe_logs_in_again_when_the_management_node_is_back(tmp_path):
+    with closing(
+        DataNodeProbe(service="ndb/a", logins=[create_login(tmp_path / "a")], node_id=2, timeout_s=30)
+    ) as probe:
+        assert run_probe(probe, 0.0).error == "OSError: no SSH session with the management node"
+        (tmp_path / "a").write_text("node.2.status: STARTED\n")
+        assert run_probe(probe, 0.0).error == ""
+        (tmp_path / "a").write_text("")
+        assert run_probe(probe, 0.0).error == "OSError: the management server closed the connection"
 
 
 def test_plan_without_probes_is_rejected(tmp_path: Path) -> None:

@@ -1,9 +1,5 @@
 """A drill sees each change of the database's members, and logs in to a management node only then."""
 
-import socketserver
-import threading
-from types import SimpleNamespace
-
 import pytest
 
 from chaos import database_members
@@ -16,8 +12,7 @@ from tests.chaos.test_chaos_fault import ENVIRONMENT, create_target
 class Cluster:
     """Stands for `NdbCluster`. Its first management server is down; without `is_reachable`, the second hangs up."""
 
-    management = ("127.0.0.2", "127.0.0.1")
-    environment = SimpleNamespace(address=str)
+    management, shell = ("down", "up"), None
 
     def __init__(self):
         self.states = {3: "STARTED", 5: "CONNECTED"}
@@ -35,19 +30,16 @@ class Cluster:
 def cluster(monkeypatch):
     cluster = Cluster()
 
-    class Handler(socketserver.BaseRequestHandler):
-        def handle(self):
+    class Channel(str):
+        def read_node_states(self, *_):
             cluster.looks += 1
-            if self.request.recv(100) == b"get status\ntypes: NDB MGM API\n\n" and cluster.is_reachable:
-                lines = "".join(f"node.{number}.status: {state}\n" for number, state in cluster.states.items())
-                self.request.sendall(f"node status\n{lines}\n".encode())
+            if self == "down" or not cluster.is_reachable:
+                raise OSError
+            return dict(cluster.states)
 
-    with socketserver.TCPServer(("127.0.0.1", 0), Handler) as server:
-        monkeypatch.setattr(database_members, "MANAGEMENT_PORT", server.server_address[1])
-        monkeypatch.setattr(database_members, "TIMEOUT_S", 30)
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        yield cluster
-        server.shutdown()
+    monkeypatch.setattr(database_members, "build_login", lambda _, server: server)
+    monkeypatch.setattr(database_members, "StatusChannel", Channel)
+    return cluster
 
 
 @pytest.fixture
@@ -124,7 +116,7 @@ class Machines:
 
 @pytest.fixture
 def machines(monkeypatch):
-    monkeypatch.setattr(database_members, "read_node_states", lambda *_: {})
+    monkeypatch.setattr(MemberWatch, "_look", lambda _: [])
     return Machines()
 
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
 from environments.roles import Role
+from provisioning.nodes import ndb_firewall
 from provisioning.nodes.texts import MOUNT_DISKS
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.mutation import Mutation, TargetChange, combine_changes, disable_unit, run_on, select
@@ -212,6 +213,16 @@ MUTATIONS = (
         ),
         "expected no answer|expected no connection",
         route_between_networks,
+    ),
+    Mutation(
+        "ndb-firewall-flushed",
+        ("NDB's ports are closed to other computers", "Packages, files and services are as declared"),
+        ":11860 to accept only members, found it open|reload NDB's firewall",
+        run_on(
+            select(Role.NDB_DATA),
+            f"nft delete table inet {ndb_firewall.TABLE}",
+            f"systemctl reload {ndb_firewall.UNIT}",
+        ),
     ),
     Mutation(
         "logs-on-the-root-disk",
