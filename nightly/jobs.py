@@ -1,6 +1,5 @@
 """The jobs for GitHub and GitLab: one for nights, and one for a change. They work on a runner that keeps nothing."""
 
-import json
 import re
 import shlex
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from nightly.memory import NightError
 from nightly.runs import OUT
 
 CHANGES = Path("out/changes")
+ENCRYPTED = Path("out/encrypted")  # the artifact in a repository that is not private
 HEAL_TIMEOUT = "270s"  # GitHub and GitLab give a cancelled job five more minutes
 KEPT = ".haproof-state"  # a CI system's cache is no private place, so these archives are encrypted
 ARCHIVES = {
@@ -36,7 +36,6 @@ TEMPLATES = Templates(
     trim_blocks=True,
     keep_trailing_newline=True,
 )
-TEMPLATES.filters["yaml_text"] = json.dumps
 
 
 def list_variables(environment: Target) -> list[str]:
@@ -75,21 +74,25 @@ class CiJobs:
             raise NightError(f"a CI job cannot use {text!r}: it has a control character, or an expression")
         local = datetime.combine(datetime.now().date(), time.fromisoformat(settings.at)).astimezone()
         heal = shlex.join(["haproof", "heal", f"--env={self.env}"])  # it fails while the drill or its healer runs
-        shared = {"files": files, "archives": ARCHIVES, "kept": KEPT, "gpg": GPG}
+        log, encrypted = Path(f"{out}.log"), ENCRYPTED / self.environment.name
+        shared = {"files": files, "archives": ARCHIVES, "gpg": GPG, "out": out, "log": log, "encrypted": encrypted}
+        withhold = _render_script("withhold", log=log)
         return TEMPLATES.get_template(f"{system}.yml.j2").render(
             name=self.environment.name,
             job=job,
             change=job == "change",
             prepare=_render_script("prepare", **shared),
-            script=script,
+            withhold=withhold,
+            script=f"{withhold}\n{script}",
             heal=shlex.join(["timeout", HEAL_TIMEOUT, "sh", "-c", f"until {heal}; do sleep 5; done"]),
             keep=_render_script("keep", **shared),
-            junit=out / JUNIT,
+            kept=KEPT,
+            earlier=" ".join(map(str, (out / JUNIT, out / SUMMARY, log, encrypted))),
+            junit=JUNIT,
             summary=out / SUMMARY,
             cron=f"{local.minute} {local.hour} * * *",
             cron_utc=f"{local.astimezone(UTC).minute} {local.astimezone(UTC).hour} * * *",
             secrets=list_variables(self.environment),
-            out=out,
             runs=RUNS,
             keep_days=settings.keep_days,
             **shared,

@@ -20,10 +20,13 @@ call="$1 $(cat edition)"
 echo "$call" >> calls
 echo "$@" >> arguments
 for kept in state share; do mkdir -p ~/.local/$kept/haproof; echo "private $1" >> ~/.local/$kept/haproof/calls; done
+if [ "$1" = plan ] && [ "$call" != "$FAILING" ]; then cat "$(dirname "$0")/plan"; exit 7; fi
+if [ -n "${RESULTS:-}" ]; then
+  mkdir -p "$RESULTS" && echo "weak point" | tee "$RESULTS/summary.md" "$RESULTS/junit.xml" && echo "weak point" >&2
+fi
 if [ "$call" = "$FAILING" ]; then exit 1; fi
 if [ "$call" = "$HANGING" ]; then exec sleep 600; fi
 if [ "$1" = heal ] && [ "$(grep -c heal calls)" -le "${BUSY:-0}" ]; then exit 2; fi
-if [ "$1" = plan ]; then cat "$(dirname "$0")/plan"; exit 7; fi
 """
 # As `python3 -m venv FOLDER`, whose pip installs the folder that it is given.
 PYTHON = """#!/bin/sh
@@ -143,8 +146,46 @@ def test_change_that_affects_no_drill_is_only_applied(create_pipeline):
 
 def test_gitlab_gets_only_the_junit_file_of_this_night(site_file):
     job = yaml.safe_load(print_job("--env=site.toml", "--ci=gitlab").stdout)["haproof-night"]
-    file = job["artifacts"]["reports"]["junit"]
-    assert (file, job["before_script"][0].split()[:3]) == ("out/nights/lab/junit.xml", ["rm", "-f", file])
+    file = job["artifacts"]["reports"]["junit"].replace("$HAPROOF_ARTIFACT", "out/nights/lab")
+    assert job["rules"][0]["variables"]["HAPROOF_ARTIFACT"] == "out/nights/lab"
+    assert (file, job["before_script"][0].split()[:3]) == ("out/nights/lab/junit.xml", ["rm", "-rf", file])
+
+
+def read_published(pipeline):
+    """The content of the log, the summary and the artifacts, by file."""
+    uploaded = [
+        file for path in pipeline.uploaded for file in (pipeline.work / path, *(pipeline.work / path).glob("*"))
+    ]
+    return {file: file.read_bytes() for file in (pipeline.log, pipeline.summary, *uploaded) if file.is_file()}
+
+
+@pytest.mark.parametrize("visibility", ["private", "internal", "public"])
+@pytest.mark.parametrize(("words", "out"), [((), "out/nights/home"), (CHANGE, "out/changes/lab")])
+def test_only_a_private_repository_gets_results_in_clear_text(create_pipeline, words, out, visibility):
+    pipeline = create_pipeline(*words, settings=f"RESULTS={out} FAILING='night new'", plan={"drills": ["sql-power"]})
+    pipeline.visibility = visibility
+    assert pipeline.run() == (0 if words else 1), pipeline.log.read_text()
+    published = read_published(pipeline)
+    readable = {file.name for file, content in published.items() if b"weak point" in content}
+    if visibility == "private":
+        assert readable >= {"log", "summary.md", "junit.xml"}
+        return
+    assert readable == set()
+    (archive,) = (file for file in published if file.suffix == ".gpg")
+    decrypt = f"gpg --batch --no-autostart --passphrase 'a long passphrase' --decrypt {archive} | tar -x"
+    subprocess.run(decrypt, shell=True, cwd=pipeline.home, env={"HOME": str(pipeline.home)}, check=True)
+    assert ["weak point" in (pipeline.home / f"{out}{name}").read_text() for name in (".log", "/junit.xml")] == [
+        True
+    ] * 2
+
+
+def test_public_repository_without_a_key_gets_no_artifact(create_pipeline):
+    pipeline = create_pipeline(settings="RESULTS=out/nights/home")
+    pipeline.visibility = "public"
+    del pipeline.variables["HAPROOF_STATE_KEY"]
+    assert (pipeline.run(), list(read_published(pipeline))) == (0, [pipeline.log])
+    assert "weak point" not in pipeline.log.read_text()
+    assert "out/nights/home.log on the runner" in pipeline.log.read_text()
 
 
 @pytest.mark.parametrize("words", [("--ci=github",), ("--chaos=lab",)])

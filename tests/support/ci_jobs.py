@@ -6,6 +6,7 @@ import subprocess
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from string import Template
 from tempfile import mkdtemp
 
 import psutil
@@ -18,7 +19,10 @@ SYSTEMS = ("github", "gitlab")
 
 @dataclass
 class Pipeline:
-    """`repository` is cloned for each run. `variables` are those of the CI system; `path` is the runner's PATH."""
+    """`repository` is cloned for each run. `variables` are those of the CI system; `path` is the runner's PATH.
+
+    After a run, `uploaded` has the paths of its artifacts.
+    """
 
     system: str
     text: str
@@ -27,6 +31,7 @@ class Pipeline:
     variables: dict[str, str]
     path: str = "/usr/sbin:/usr/bin:/sbin:/bin"
     system_variables: dict[str, str] = field(default_factory=dict)
+    visibility: str = "private"
 
     def run(self, await_cancel=None):
         """Return the exit code. `await_cancel` gets the job's process; when it returns, the job is killed.
@@ -37,7 +42,7 @@ class Pipeline:
         self.work, self.log, self.summary = self.home / "work", self.home / "log", self.home / "summary"
         subprocess.run(["git", "clone", "-q", self.repository, self.work], check=True)
         self._copy(self.folder, self.work)
-        document = yaml.safe_load(self.text)
+        document, self.uploaded = yaml.safe_load(self.text), []
         code = (self._run_github if self.system == "github" else self._run_gitlab)(document, await_cancel)
         self._copy(self.work, self.folder)
         return code
@@ -50,11 +55,19 @@ class Pipeline:
         } | self.variables
         paths, is_prepared = self.home / "paths", False
         paths.touch()
-        for step in (one for one in job["steps"] if "run" in one):
+        is_private = self.visibility == "private"
+        known["repository.private"] = str(is_private).lower()
+        for step in job["steps"]:
             condition = step.get("if", "")
             if (code and not condition) or ("prepare" in condition and not is_prepared):
                 continue
-            variables = {name: self._expand(value, known) for name, value in step.get("env", {}).items()}
+            if f"&& {'!' if is_private else ''}github.event.repository.private" in condition:
+                continue
+            if "upload-artifact" in step.get("uses", ""):
+                self.uploaded.append(step["with"]["path"])
+            if "run" not in step:
+                continue
+            variables = {name: self._expand(value, known) for name, value in (job["env"] | step.get("env", {})).items()}
             variables["PATH"] = ":".join([*paths.read_text().split(), self.path])
             variables |= {"GITHUB_PATH": str(paths), "GITHUB_STEP_SUMMARY": str(self.summary)}
             result = self._run_shell(step["run"], variables, await_cancel if is_prepared and not condition else None)
@@ -64,14 +77,17 @@ class Pipeline:
 
     def _run_gitlab(self, document, await_cancel):
         (job,) = document.values()
-        variables = {name: str(value) for name, value in job["variables"].items()} | self.variables
+        rule = next(one for one in job["rules"] if "VISIBILITY" not in one["if"] or f'"{self.visibility}"' in one["if"])
+        variables = {name: str(value) for name, value in job["variables"].items()} | rule["variables"] | self.variables
+        paths = [*job["artifacts"]["paths"], *job["artifacts"]["reports"].values()]
+        self.uploaded = [Template(path).substitute(variables) for path in paths]
         code = self._run_shell("\n".join(job["before_script"] + job["script"]), variables, await_cancel)
         self._run_shell("\n".join(job["after_script"]), variables)
         return code
 
     @staticmethod
     def _expand(value, known):
-        return re.sub(r"\$\{\{ \w+\.(\w+) }}", lambda match: known.get(match[1], ""), value)
+        return re.sub(r"\$\{\{ (?:github\.event|\w+)\.([\w.]+) }}", lambda match: known.get(match[1], ""), value)
 
     def _run_shell(self, script, variables, await_cancel=None):
         variables = {"HOME": str(self.home), "PATH": self.path, **self.system_variables, **variables}
