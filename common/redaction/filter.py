@@ -2,7 +2,7 @@
 
 import binascii
 import re
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
@@ -29,6 +29,10 @@ QUOTING = "\\'\""  # what shells, JSON and Python add within a string
 DEPTH = 3  # base64 within base64, as a picture within a page
 URL_SAFE = bytes.maketrans(b"-_", b"+/")
 CUT, CUT_MIN = b"...", 4  # pytest shortens long values in the middle; fewer characters of a secret tell nothing
+# What wrapping puts into a text: a line break, also escaped, with indentation, colours, borders or pytest's margin.
+COLOUR = rb"\x1b\[[\d;]*m"
+MARGIN = rb"(?:[ \t\r|>]|\xe2\x94[\x82\x83]|%b){0,200}" % COLOUR
+LINE_BREAK = rb"%b(?:\n|\\+n)(?:%bE )?%b" % (MARGIN, MARGIN, MARGIN)
 
 
 class SecretFilter:
@@ -41,7 +45,7 @@ class SecretFilter:
         self._lines = [(_longest_word(line), line) for line in longest_first]
         # On demand: all of them take most of a second, which `status` does not have.
         self._compile = cache(lambda line: re.compile(_pattern(line)))
-        self._plain = [form.encode("utf-8", "surrogatepass") for line in lines for form in {line, repr(line)[1:-1]}]
+        self._forms = [form for line in longest_first for form in _list_forms(line)]
         # Cached, because the same words occur in each line of a drill's record.
         self._hides_secret = lru_cache(10_000)(self._decodes_to_secret)
 
@@ -51,7 +55,8 @@ class SecretFilter:
 
     def content(self, content: bytes) -> bytes:
         """Remove secrets and tokens from the content of any file."""
-        text = b"\n".join(map(self._line, content.split(b"\n"))).decode("utf-8", "surrogateescape")
+        lines = self._hide_wrapped(content).split(b"\n")
+        text = b"\n".join(map(self._line, lines)).decode("utf-8", "surrogateescape")
         return hide_tokens(hide_in_urls(text)).encode("utf-8", "surrogateescape")
 
     def data(self, data: Data, keep: Collection[str] = ()) -> Data:
@@ -71,6 +76,18 @@ class SecretFilter:
         if is_dataclass(data) and not isinstance(data, type):
             return replace(data, **copy_fields(field.name for field in fields(data) if field.init))
         return data.model_copy(update=copy_fields(vars(data))) if hasattr(data, "model_copy") else data
+
+    def _hide_wrapped(self, content: bytes) -> bytes:
+        """Remove the secrets that line breaks divide; `_line` removes the others, with the encoded text around them."""
+        if b"\n" not in content.rstrip() and b"\\n" not in content:
+            return content
+        squeezed = _squeeze(content)
+        for form in self._forms:
+            if _squeeze(form) in squeezed:
+                content = re.sub(
+                    _wrapped_pattern(form), lambda text: text[0] if text[0] in self._forms else MARK, content
+                )
+        return content
 
     def _line(self, line: bytes) -> bytes:
         if not self._lines:
@@ -99,13 +116,32 @@ class SecretFilter:
         """Remove the start of a secret before a cut, and its end after one."""
         for number, part in enumerate(parts):
             kept = part
-            for secret in self._plain:
+            for secret in self._forms:
                 sizes = range(min(len(secret), len(kept)), CUT_MIN - 1, -1)
                 if number < len(parts) - 1 and (size := next((n for n in sizes if kept.endswith(secret[:n])), 0)):
                     kept = kept[:-size] + MARK
                 if number and (size := next((n for n in sizes if kept.startswith(secret[-n:])), 0)):
                     kept = MARK + kept[size:]
             yield kept
+
+
+def _list_forms(secret: str) -> Iterator[bytes]:
+    """The secret as it is, as Python shows it, in hexadecimal, and in base64 at each position within other data."""
+    plain = secret.encode("utf-8", "surrogatepass")
+    yield from dict.fromkeys((plain, repr(secret)[1:-1].encode("utf-8", "surrogatepass"), plain.hex().encode()))
+    for before in range(3):  # the first and the last character can also depend on the bytes around the secret
+        yield b64encode(bytes(before) + plain)[(0, 2, 3)[before] : (before + len(plain)) * 4 // 3]
+
+
+def _squeeze(content: bytes) -> bytes:
+    """Without any byte that LINE_BREAK can match. A search in that is much faster than one with a pattern."""
+    return re.sub(COLOUR, b"", content).translate(None, " \t\r|>│┃\n\\nE".encode())
+
+
+def _wrapped_pattern(form: bytes) -> bytes:
+    """A line break may be between any two bytes, and may replace a space."""
+    parts = (rb"(?: |%b)" % LINE_BREAK if byte == ord(" ") else re.escape(bytes([byte])) for byte in form)
+    return (rb"(?:%b)?" % LINE_BREAK).join(parts)
 
 
 def _longest_word(secret: str) -> bytes:

@@ -1,12 +1,16 @@
 """The filter hides secrets by their form in every wrapping, and changes nothing else."""
 
 import html
+import io
 import json
 import random
 import sys
-from base64 import b64encode
+import textwrap
+from base64 import b64encode, encodebytes
 
 import pytest
+from rich.console import Console
+from rich.panel import Panel
 
 from common.redaction.filter import SecretFilter
 from common.redaction.streams import OutputFilter
@@ -115,3 +119,41 @@ def test_output_and_traceback_lack_the_secrets_that_a_command_has_read(capsys, m
     sys.excepthook(raised.type, raised.value, raised.tb)
     printed = capsys.readouterr()
     assert (printed.out, printed.err.splitlines()[-1]) == ("(hidden)\n", "KeyError: '(hidden)'")
+
+
+def print_in_panel(text, width):
+    console = Console(file=io.StringIO(), width=width + 4, force_terminal=True)
+    console.print(Panel(text, style="red"))
+    return console.file.getvalue()
+
+
+WRAPPINGS = {
+    "indented": lambda text, width: textwrap.fill(text, width + 2, subsequent_indent="  "),
+    "by pytest": lambda text, width: textwrap.indent(textwrap.fill(text, width), "E       "),
+    "in JSON": lambda text, width: json.dumps(textwrap.fill(text, width)),
+    "in a panel": print_in_panel,
+    "with CRLF": lambda text, width: "\r\n".join(textwrap.wrap(text, width)),
+}
+
+
+@pytest.mark.parametrize("wrap", WRAPPINGS.values(), ids=WRAPPINGS)
+@pytest.mark.parametrize("secret", [MARK, f"{MARK}-and two more"])
+def test_secret_that_line_breaks_divide_is_hidden(wrap, secret):
+    hide = SecretFilter([secret]).text
+    for width in range(8, 40):
+        filtered = hide(wrap(f"login:{secret};ok", width))
+        assert ("(hidden)" in filtered, "Kx" in filtered, "t9" in filtered) == (True, False, False), filtered
+
+
+@pytest.mark.parametrize("before", range(40, 60))
+def test_secret_in_lines_of_base64_is_hidden(before):
+    filtered = SecretFilter([MARK]).content(encodebytes(bytes(before) + MARK.encode() + bytes(30)))
+    assert b"(hidden)" in filtered
+    assert set(filtered.replace(b"(hidden)", b"").replace(b"\n", b"").strip(b"A=")[1:-1]) <= {ord("A")}
+
+
+@pytest.mark.parametrize("before", range(3))
+def test_secret_that_pytest_has_cut_within_base64_is_hidden(before):
+    coded = b64encode(bytes(before) + (MARK * 2).encode()).decode()
+    filtered = SecretFilter([MARK * 2]).text(f"assert '{coded[:14]}...{coded[-13:]}' == ''")
+    assert (coded[3:9] in filtered, coded[-11:-5] in filtered, filtered.count("(hidden)")) == (False, False, 2)
