@@ -24,6 +24,7 @@ from environments.roles import Role
 from environments.secret import SecretMissing
 from provisioning.actions.machines import MachineContext
 from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError
+from provisioning.edge.vip_clients import list_vip_clients
 from provisioning.init.answers import check_settings, parse_answer
 from provisioning.init.host import fit_to_host, list_nodes
 from provisioning.init.prompt import InvalidAnswer, NoAnswer, Questions, name_option, print_refusal
@@ -104,7 +105,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
         "without": ["helm", *without],
         "hypervisor": access | settings["hypervisor"],
         "ssh": {"private_key": secrets.create_ssh_key("id_ed25519")},
-        "wordpress": site | passwords,
+        "wordpress": site | passwords | ({"vip_clients": list_vip_clients(design)} if edge else {}),
         "chaos": {"allowed": design.chaos.allowed},
         **({"edge": edge} if edge else {}),
         **({"page_cache": cache} if cache else {}),

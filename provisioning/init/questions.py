@@ -67,6 +67,7 @@ def ask_for_edge(design: Environment, questions: Questions, secrets: SecretsFold
         "zone_id": questions.ask("zone_id", "ID of the domain's zone"),
         "api_token": _ask_for_secret("cloudflare_token", "Cloudflare API token", edge.api_token, questions, secrets),
         "admin_emails": [email],
+        "public_forms": True,
     }
 
 

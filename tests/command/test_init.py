@@ -123,6 +123,19 @@ def test_nas_is_offered_to_owners_of_several_hosts_and_needs_backups(host, tmp_p
     assert environment.backup.password.reveal()
 
 
+@pytest.mark.parametrize(("source", "added"), [("192.0.2.9", ["192.0.2.9/32"]), ("172.31.0.1", []), (None, [])])
+def test_public_site_has_forms_and_a_closed_virtual_address(host, tmp_path, monkeypatch, source, added):
+    monkeypatch.setattr("provisioning.edge.vip_clients.read_route", lambda _: {"prefsrc": source} if source else {})
+    public = {"public_host": "www.example.org", "account_id": "0" * 32, "zone_id": "1" * 32}
+    environment = init(tmp_path, **public, cloudflare_token="env:PVE_TOKEN")
+    assert environment.edge.public_forms
+    assert list(map(str, environment.wordpress.vip_clients)) == ["172.31.0.0/24", "10.244.0.0/16", *added]
+
+
+def test_virtual_address_is_open_to_visitors_without_a_public_host(host, tmp_path):
+    assert not init(tmp_path).wordpress.vip_clients
+
+
 def test_secrets_are_private_and_not_in_the_file(host, tmp_path):
     site = init(tmp_path).wordpress
     assert site.admin_password.reveal() != site.database_password.reveal()
