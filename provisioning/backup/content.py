@@ -1,11 +1,13 @@
 """Decides which files of an old site an import takes. As a program, it prints them as a tar archive."""
 
+import io
 import os
 import re
 import signal
 import stat
 import sys
 import tarfile
+import time
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -14,6 +16,8 @@ from typing import IO
 
 from common.text import escape_line
 from provisioning.action import ActionFailed
+from provisioning.backup.package import read_package
+from provisioning.protection import htaccess
 
 CONTENT = "wp-content"
 # WordPress loads these files on every page. Most caches stop there if the old site's Redis does not respond.
@@ -33,12 +37,17 @@ BUFFER_BYTES = 2**20
 
 @dataclass
 class ContentWalk:
-    """One pass over `wp-content` of `folder`, through its links. `remarks` and `problems` fill during the pass."""
+    """One pass over `wp-content` of `folder`, through its links. The other fields fill during the pass.
+
+    `rules` has each `.htaccess` as the new site gets it, also the one of the root.
+    """
 
     folder: Path
     dump: Path
     remarks: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
+    rules: dict[str, htaccess.AccessFile] = field(default_factory=dict)
+    links: list[str] = field(default_factory=list)
     _visits: Counter[str] = field(default_factory=Counter)
     _roots: list[Path] = field(default_factory=list)
 
@@ -46,8 +55,11 @@ class ContentWalk:
         """The path below `folder` and the status of each file and folder to take; a folder precedes its content."""
         self._roots = [Path(os.path.realpath(self.folder / name)) for name in ("", *LINKABLE)]
         waiting: list[tuple[str, tuple[str, ...]]] = [(CONTENT, ())]
+        self._read_rules(htaccess.NAME)
         while waiting:
             name, above = waiting.pop()
+            if name.endswith(f"/{htaccess.NAME}"):
+                self._read_rules(name)
             try:
                 if status := self._examine(name, above):
                     if stat.S_ISDIR(status.st_mode):
@@ -55,6 +67,22 @@ class ContentWalk:
                     yield name, status
             except OSError as error:
                 self.problems.append(f"{name} cannot be read: {error.strerror}")
+
+    def measure(self, name: str, status: os.stat_result) -> int:
+        """The bytes of a file on the new site."""
+        return len(self.rules[name].content) if name in self.rules else status.st_size
+
+    def _read_rules(self, name: str) -> None:
+        path = self.folder / name
+        try:
+            if path.is_file():
+                self.rules[name] = htaccess.translate(path.read_bytes(), is_root=name == htaccess.NAME)
+            elif name == htaccess.NAME and (package := read_package(self.dump)) and package.Server.get(name):
+                self.rules[name] = htaccess.translate(package.Server[name], is_root=True)
+            elif path.is_symlink():
+                self.problems.append(f"{name} is a link to {os.readlink(path)}, which is missing; copy that file here")
+        except OSError as error:
+            self.problems.append(f"{name} cannot be read: {error.strerror}")
 
     def _list_folder(self, name: str, above: tuple[str, ...]) -> list[tuple[str, tuple[str, ...]]]:
         place = os.path.realpath(self.folder / name)
@@ -97,6 +125,7 @@ class ContentWalk:
             )
         else:
             self.remarks.append(f"copy {target} in place of the link {name}")
+            self.links.append(name)
             return True
         return False
 
@@ -125,12 +154,23 @@ def write_archive(walk: ContentWalk, output: IO[bytes]) -> None:
             if stat.S_ISDIR(status.st_mode):
                 entry.type = tarfile.DIRTYPE
                 archive.addfile(entry)
+            elif name in walk.rules:
+                _add_rules(archive, name, walk.rules[name])
             else:
                 entry.size = status.st_size
                 with (walk.folder / name).open("rb") as file:
                     archive.addfile(entry, file)
-    if walk.problems:
-        raise ActionFailed(escape_line(walk.problems[0]))
+        if (root := walk.rules.get(htaccess.NAME)) and root.guards:
+            _add_rules(archive, htaccess.NAME, root)
+    # The folder may have changed since the plan.
+    if problems := walk.problems or [f"{name}, {one}" for name, file in walk.rules.items() for one in file.problems]:
+        raise ActionFailed(escape_line(problems[0]))
+
+
+def _add_rules(archive: tarfile.TarFile, name: str, file: htaccess.AccessFile) -> None:
+    entry = tarfile.TarInfo(name)
+    entry.size, entry.mtime = len(file.content), int(time.time())
+    archive.addfile(entry, io.BytesIO(file.content))
 
 
 def main() -> None:

@@ -23,17 +23,20 @@ from provisioning.action import ActionFailed
 from provisioning.backup import content
 from provisioning.backup.content import CACHE, CONTENT, ContentWalk
 from provisioning.backup.inventory import Inventory
-from provisioning.backup.omissions import list_files_beside, list_missing_parts
+from provisioning.backup.omissions import ALL_IN_ONE, lacks_activations, list_files_beside, list_missing_parts
+from provisioning.backup.package import read_package
 from provisioning.backup.settings import create_file_job
 from provisioning.clients.ssh import Shell
+from provisioning.dumps.errors import DumpFileError
 from provisioning.dumps.findings import Findings
 from provisioning.dumps.ndb import CHARACTER_SIZES, KEY_SIZE_MAX, ROW_SIZE_MAX, TEXT_BYTES
 from provisioning.dumps.output import write_sql
 from provisioning.dumps.placeholder import PLACEHOLDER
-from provisioning.dumps.plan import plan_import
+from provisioning.dumps.plan import ImportPlan, plan_import
 from provisioning.dumps.site import PREFIX
-from provisioning.dumps.unpack import EXPORT_ADVICE, read_chunks
+from provisioning.dumps.unpack import EXPORT_ADVICE, read_chunks, refuse_other_database
 from provisioning.php import read_files
+from provisioning.protection.review import ADVICE, Review
 
 __all__ = [
     "CACHE",
@@ -53,8 +56,9 @@ COPY_TIMEOUT_S = 24 * 3600
 OWNER = "www-data"  # as in `nodes.nfs`, which only pyinfra's process can import
 # The endings of a dump's name. Other archives count only if there is no such file: they may contain the site's files.
 DUMP_ENDINGS, ARCHIVE_ENDINGS = (".sql", ".sql.gz"), (".gz", ".bz2", ".xz", ".zip")
+SQLITE_FILES = (f"{CONTENT}/database/.ht.sqlite",)  # of WordPress's plugin for SQLite
 NAMES_MAX = 10  # of files in one remark
-PROBLEMS_MAX = 8  # in one message
+PROBLEMS_MAX, RULES_MAX = 8, 40  # in one message
 MEMORY_RESERVE = 1.5  # room for growth; NDB also keeps 5 % for restarts
 
 
@@ -92,7 +96,7 @@ class ExistingSite:
         return f"the site in {self.folder}"
 
     def copy_files(self, shell: Shell, machine: Machine, folder: str) -> str:
-        """Copy `wp-content`; the image adds WordPress itself. Raises ActionFailed."""
+        """Copy `wp-content` and the root's access rules; the image adds WordPress itself. Raises ActionFailed."""
         site = f"{folder}/site"
         own = f"test $(id -u) != 0 || chown -R {OWNER}:{OWNER} {site}"  # on a NAS, their owner has written them
         script = create_file_job(f"rm -rf {folder} && mkdir -p {site} && tar -C {site} -xf - && {{ {own}; }}")
@@ -113,32 +117,61 @@ def read_existing_site(environment: Environment, folder: Path) -> ExistingSite:
         advice = "\nCorrect that on the old site, and make a new dump." if findings.needs_correction else ""
         name = escape_line(str(dump))
         raise ActionFailed(f"{name} cannot be imported, and nothing was changed:{_list_problems(findings)}{advice}")
+    rows = _apply_package(folder, dump, plan, findings)
     walk = ContentWalk(folder, dump)
-    sizes = {name: status.st_size for name, status in walk.list_entries() if stat.S_ISREG(status.st_mode)}
+    entries = dict(walk.list_entries())
+    sizes = {name: walk.measure(name, status) for name, status in entries.items() if stat.S_ISREG(status.st_mode)}
+    refused_paths = _read_refused_paths()
+    review = Review(folder, entries, walk.rules, walk.links, refused_paths)
+    host, path = _parse_address(findings.home)
+    start = f"{escape_line(str(folder))} cannot be imported, and nothing was changed"
     if walk.problems:
-        problems = _list_problems(Findings(problems=walk.problems))
-        raise ActionFailed(f"{escape_line(str(folder))} cannot be imported, and nothing was changed:{problems}")
+        raise ActionFailed(f"{start}:{_list_problems(Findings(problems=walk.problems))}")
+    if exposed := [*review.list_problems(path)]:
+        problems = _list_problems(Findings(problems=exposed), RULES_MAX)
+        raise ActionFailed(f"{start}. Files that the old site protected could become public:{problems}\n{ADVICE}")
     edge = environment.edge
     hosts = {str(site.vip), *((edge.public_host, *edge.former_hosts) if edge else ())}
-    host = _parse_host(findings.home)
     if host and host not in hosts:
         findings.remarks.append(
             f"keep links to {findings.home} in posts; they work if {host} is edge.public_host or one of "
             "edge.former_hosts"
         )
-    findings.remarks += [*walk.remarks, *list_files_beside(folder, dump)]
-    if refused := _select_refused_files(sizes):
+    findings.remarks += [*walk.remarks, *review.list_remarks(), *list_files_beside(folder, dump)]
+    if refused := sorted(name for name in sizes if refused_paths[0].search(f"/{name}")):
         names = ", ".join(refused[:NAMES_MAX]) + (
             f" and {len(refused) - NAMES_MAX} more" if refused[NAMES_MAX:] else ""
         )
         findings.remarks.append(f"copy dumps and logs, which visitors cannot download: {names}")
     if environment.ndb.default_storage_engine == "ndbcluster":
         findings.remarks.append(_describe_memory(environment, plan.memory_mib))
-    inventory = Inventory(len(sizes), sum(sizes.values()), plan.rows)
-    findings.remarks += list_missing_parts(folder, findings.options, is_all_in_one=plan.prefix == PLACEHOLDER)
+    inventory = Inventory(len(sizes), sum(sizes.values()), rows)
+    lacks_package = plan.prefix == PLACEHOLDER and not read_package(dump)
+    findings.remarks += list_missing_parts(folder, findings.options, is_all_in_one=lacks_package)
     findings.remarks.append(f"take {inventory}; then compare the new site with these counts")
     remarks = tuple(map(escape_line, findings.remarks))
     return ExistingSite(folder.resolve(), dump.resolve(), remarks, administrator=site.admin_user, inventory=inventory)
+
+
+def _apply_package(folder: Path, dump: Path, plan: ImportPlan, findings: Findings) -> dict[str, tuple[int, int]]:
+    """Add the options that a dump of All-in-One WP Migration lacks, and return the rows to expect.
+
+    Raises ActionFailed without them: pages would be empty, and what a plugin protected would be public.
+    """
+    if plan.prefix != PLACEHOLDER:
+        return plan.rows
+    if package := read_package(dump):
+        added, table = len(package.options.keys() - findings.options.keys()), f"{PREFIX}options"
+        findings.options = findings.options | package.options
+        findings.remarks.append("activate the theme and the plugins that package.json names")
+        least, most = plan.rows[table]
+        return plan.rows | {table: (least + added, most + added)}
+    if lacks_activations(folder, findings.options):
+        raise ActionFailed(
+            f"{escape_line(str(dump))} cannot be imported, and nothing was changed: it does not name the active theme "
+            f"and plugins. {ALL_IN_ONE}; unpack that file from the same archive, and put it beside the dump"
+        )
+    return plan.rows
 
 
 def _find_dump(folder: Path) -> Path:
@@ -148,6 +181,8 @@ def _find_dump(folder: Path) -> Path:
         raise ActionFailed(f"{folder} cannot be read: {error.strerror}") from error
     dumps = [name for name in names if name.lower().endswith(DUMP_ENDINGS)]
     dumps = dumps or [name for name in names if name.lower().endswith(ARCHIVE_ENDINGS)]
+    if not dumps:
+        _refuse_other_databases(folder, (*names, *SQLITE_FILES))
     if len(dumps) != 1 or not (os.path.isdir(folder / CONTENT) or os.path.islink(folder / CONTENT)):
         found = escape_line(", ".join(limit_list(sorted(names, key=lambda name: name not in dumps), NAMES_MAX)))
         advice = "" if dumps else f"; {EXPORT_ADVICE}"
@@ -158,21 +193,33 @@ def _find_dump(folder: Path) -> Path:
     return folder / dumps[0]
 
 
-def _select_refused_files(paths: Iterable[str]) -> list[str]:
-    """The dumps and logs, by the first rule of apache.conf."""
-    pattern = re.compile(re.findall(r'^<LocationMatch "(.+)">$', read_files()["apache.conf"], re.MULTILINE)[0])
-    return sorted(path for path in paths if pattern.search(f"/{path}"))
+def _refuse_other_databases(folder: Path, names: Iterable[str]) -> None:
+    for file in (folder / name for name in names if os.path.isfile(folder / name)):
+        try:
+            refuse_other_database(file)
+        except DumpFileError as error:
+            problems = _list_problems(Findings(problems=[str(error)]))
+            raise ActionFailed(
+                f"{escape_line(str(file))} cannot be imported, and nothing was changed:{problems}"
+            ) from None
 
 
-def _parse_host(url: str) -> str:
+def _read_refused_paths() -> list[re.Pattern[str]]:
+    """What apache.conf refuses: first dumps and logs, then hidden files."""
+    rule = r'^<LocationMatch "(.+)">\n +Require all denied$'
+    return [*map(re.compile, re.findall(rule, read_files()["apache.conf"], re.MULTILINE))]
+
+
+def _parse_address(url: str) -> tuple[str, str]:
+    """The host, and the path without a slash at its end."""
     try:
-        return urlsplit(url).hostname or ""
+        return urlsplit(url).hostname or "", urlsplit(url).path.rstrip("/")
     except ValueError:
-        return ""
+        return "", ""
 
 
-def _list_problems(findings: Findings) -> str:
-    problems = limit_list(list(dict.fromkeys(findings.problems)), PROBLEMS_MAX)
+def _list_problems(findings: Findings, count_max: int = PROBLEMS_MAX) -> str:
+    problems = limit_list(list(dict.fromkeys(findings.problems)), count_max)
     return "".join(f"\n  - {escape_line(problem)}" for problem in problems)
 
 
@@ -198,6 +245,8 @@ def main() -> None:
         if administrator or not plan.tables:
             sys.exit(1)
     sys.stdout.buffer.writelines(write_sql(read_chunks(dump), plan))
+    if plan.prefix == PLACEHOLDER and (package := read_package(dump)):
+        sys.stdout.buffer.write(package.render_sql(findings.options))
 
 
 if __name__ == "__main__":

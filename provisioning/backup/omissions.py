@@ -5,7 +5,9 @@ import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from provisioning.backup import package
 from provisioning.backup.content import CONTENT
+from provisioning.protection import htaccess
 
 CORE_FILE = re.compile(
     r"wp-(?:admin|includes)|license\.txt|readme\.html|(?:index|xmlrpc|wp-(?:activate|blog-header|comments-post"
@@ -13,19 +15,26 @@ CORE_FILE = re.compile(
 )
 REASONS = {
     "wp-config.php": "haproof writes its own, without the old constants and keys",
-    ".htaccess": "its redirects and access rules no longer apply",
 }
 PLUGIN = re.compile(r's:\d+:"([^"]+\.php)";')  # in PHP's serialised list
-ALL_IN_ONE = "All-in-One WP Migration keeps that outside of its dump"
+ALL_IN_ONE = "All-in-One WP Migration keeps that in package.json"
 
 
 def list_files_beside(folder: Path, dump: Path) -> Iterator[str]:
-    """A remark for each entry of `folder` that is neither `wp-content` nor the dump; raises OSError."""
-    names = sorted({*os.listdir(folder)} - {CONTENT, dump.name})
+    """A remark for each entry of `folder` that the import does not use; raises OSError."""
+    used = {CONTENT, htaccess.NAME, dump.name, *([package.NAME] if package.read_package(dump) else ())}
+    names = sorted({*os.listdir(folder)} - used)
     if any(map(CORE_FILE.fullmatch, names)):
         yield "leave out WordPress's own files, such as wp-admin: wordpress.image has them"
     for name in (name for name in names if not CORE_FILE.fullmatch(name)):
         yield f"leave out {name}: {REASONS.get(name, f'only {CONTENT} is copied')}"
+
+
+def lacks_activations(folder: Path, options: Mapping[str, str]) -> bool:
+    """Whether the site has themes or plugins, while its `options` name none as active."""
+    has_themes, has_plugins = (any((folder / CONTENT).glob(f"{name}/*/*")) for name in ("themes", "plugins"))
+    is_without_plugins = not PLUGIN.search(options.get("active_plugins", ""))
+    return (has_themes and not options.get("stylesheet")) or (has_plugins and is_without_plugins)
 
 
 def list_missing_parts(folder: Path, options: Mapping[str, str], *, is_all_in_one: bool) -> Iterator[str]:

@@ -13,19 +13,22 @@ from pathlib import Path
 from typing import IO
 
 from provisioning.dumps.errors import DumpFileError
+from provisioning.dumps.other_databases import name_other_database
 
 CHUNK_BYTES = 2**18
 DUMP_GIB_MAX = 16  # unpacked
 OTHER_ARCHIVES = {"zstd": (0, b"\x28\xb5\x2f\xfd"), "7-Zip": (0, b"7z\xbc\xaf"), "RAR": (0, b"Rar!")}
 OTHER_ARCHIVES |= {"tar": (257, b"ustar"), "gzip twice": (0, b"\x1f\x8b")}
 EXPORT_ADVICE = "export the database as SQL, with `wp db export`, mysqldump or phpMyAdmin"
+MYSQL_ADVICE = "haproof imports only dumps of MySQL and MariaDB: move the old site to one of them, and export that"
+XML = "XML, as from WordPress's Tools > Export"
+READ_ERRORS = (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, OSError)
 # By their first bytes, in lowercase.
 OTHER_FORMATS = {
-    (b"<?xml", b"<rss"): "XML, as from WordPress's Tools > Export",
+    (b"<?xml", b"<rss"): XML,
     (b"<!doctype", b"<html"): "a web page",
     (b"<?php",): "a PHP file",
     (b"{", b"[{", b"[\n", b"[\r"): "JSON",
-    (b"sqlite format",): "a database of SQLite",
 }
 
 
@@ -43,7 +46,7 @@ def read_chunks(dump: Path) -> Iterator[bytes]:
                     raise DumpFileError(f"it has more than {DUMP_GIB_MAX} GiB of SQL; leave out the rows of logs")
                 yield chunk
                 chunk = file.read(CHUNK_BYTES)
-    except (EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, OSError) as error:
+    except READ_ERRORS as error:
         if isinstance(error, OSError) and error.errno:
             raise DumpFileError(f"it cannot be read: {error.strerror}") from error
         raise DumpFileError(f"the packed file is cut off or damaged ({error}); download it again") from error
@@ -62,6 +65,8 @@ def _open(dump: Path, stack: ExitStack) -> IO[bytes] | BufferedIOBase:
         return file
     archive = stack.enter_context(zipfile.ZipFile(file))
     names = [name for name in archive.namelist() if name.lower().endswith(".sql") and not name.startswith("__MACOSX/")]
+    if not names and len(archive.namelist()) == 1:  # its content says what it is
+        names = archive.namelist()
     if len(names) != 1:
         raise DumpFileError(f"the archive needs one file *.sql; it has {', '.join(names[:5]) or 'none'}")
     try:
@@ -70,7 +75,25 @@ def _open(dump: Path, stack: ExitStack) -> IO[bytes] | BufferedIOBase:
         raise DumpFileError("the archive has a password or an unknown compression; unpack it first") from error
 
 
+def refuse_other_database(file: Path) -> None:
+    """Raise DumpFileError if the start of a plain or packed file shows that it is another database or an XML export."""
+    try:
+        with ExitStack() as stack:
+            start = _open(file, stack).read(CHUNK_BYTES).removeprefix(codecs.BOM_UTF8)
+    except (*READ_ERRORS, DumpFileError):
+        return
+    _check_database(start)
+
+
+def _check_database(chunk: bytes) -> None:
+    if name := name_other_database(chunk):
+        raise DumpFileError(f"it is {name}; {MYSQL_ADVICE}")
+    if chunk.lstrip().startswith((b"<?xml", b"<rss")) and b"wordpress.org/export" in chunk:
+        raise DumpFileError(f"it is {XML}; {EXPORT_ADVICE}")
+
+
 def _check_start(chunk: bytes) -> None:
+    _check_database(chunk)
     for name, (offset, signature) in OTHER_ARCHIVES.items():
         if chunk.startswith(signature, offset):
             raise DumpFileError(f"it is packed with {name}; unpack it first")

@@ -76,7 +76,8 @@ def test_linked_folder_is_copied_with_its_files(old, name):
     (old / name).symlink_to(shared)
     site = read_existing_site(ENVIRONMENT, old)
     assert site.remarks[0] == f"copy {shared} in place of the link {name}"
-    assert site.remarks[2].startswith("take 3 files of 15 bytes, and 10 rows in 12 tables; then compare")
+    assert site.remarks[1].startswith("keep no access rules of the site's root: copy its .htaccess")
+    assert site.remarks[3].startswith("take 3 files of 15 bytes, and 10 rows in 12 tables; then compare")
     assert restore(site) == FILES
 
 
