@@ -21,6 +21,7 @@ READY_TIMEOUT_S = 120
 PORT = 3306
 SHARED = "NDB_STORED_USER"  # the privilege of accounts that all SQL nodes share
 ATTRIBUTE, MARK_ROUNDS = "haproof", 5000
+RESERVED_IDS = "ndb_autoincrement_prefetch_sz"
 ACCESS_DENIED = "ERROR 1045"  # ER_ACCESS_DENIED_ERROR
 # Run as the machine's root: auth_socket lets it in, or root's ~/.my.cnf on targets that were built by other means.
 # Without --raw, it would double each backslash of its output.
@@ -113,6 +114,18 @@ class Database:
             f"WHERE user = {quote_sql(self.site.database_user)} AND host = {quote_sql(self.site.database_clients)}"
         )
         return next(((row[0] == "1", row[1] if row[1:] else "") for row in rows), (False, ""))
+
+    def reserves_ids(self) -> bool:
+        """Whether the server takes ids for later rows in advance; another SQL node would then overtake them."""
+        return bool(self.query(f"SELECT @@GLOBAL.{RESERVED_IDS} FROM DUAL WHERE @@GLOBAL.{RESERVED_IDS} > 1"))
+
+    def serves_site(self) -> bool:
+        """Whether the site's address for the database leads to this server; raises Unreachable."""
+        password = self.site.database_password.reveal()
+        done = self.run_as_site_account(
+            "SELECT @@hostname", machine=self.machine, address=self.address, password=password
+        )
+        return done.stdout.strip() == self.machine.name
 
     @property
     def create_statement(self) -> str:
@@ -212,6 +225,8 @@ class DatabaseDeclared:
             others = [f"DROP USER 'root'@{quote_sql(root.host)};\n" for root in roots if root.host != "localhost"]
             tied = "ALTER USER 'root'@'localhost' IDENTIFIED WITH auth_socket;\n"
             yield "let only the machine's root log in as MySQL's root", "".join([*others, tied])
+        if database.reserves_ids():
+            yield f"let {database.machine.name} take one id at a time", f"SET GLOBAL {RESERVED_IDS} = 1;\n"
         if not database.exists():
             yield f"create the database {site.database}", database.create_statement
         share = f"GRANT {SHARED} ON *.* TO {account};\n" if len(database.nodes) > 1 else ""
@@ -329,7 +344,10 @@ class SqlNodesRestarted:
         return [f"restart {node.machine.name}: configuration changed" for node in self._outdated()]
 
     def apply(self) -> None:
-        """Restart them; raises ActionFailed if one is not ready in time."""
-        for node in self._outdated():
+        """Restart them; raises ActionFailed if one is not ready in time.
+
+        The one that serves the site is last: its address then moves once, to a node that has no reserved ids.
+        """
+        for node in sorted(self._outdated(), key=Database.serves_site):
             self.ndb.restart(node.machine)
             node.await_ready()
