@@ -45,11 +45,26 @@ Feature: The database
     @acceptance @P5
     Scenario: The site's tables are replicated
       Then every table of the site is kept by the data nodes
+      And all SQL nodes have the same views, triggers, routines and events
 
     @acceptance @P5
     Scenario: A table that is made later is replicated too
       Given a table that the site makes without naming an engine
       Then that table is kept by the data nodes
+
+  Rule: The database gives no wrong answers
+
+    @acceptance @P5
+    Scenario: Ids do not fall after a failover
+      Given a table that the site makes without naming an engine
+      When rows are written to it through each SQL node in turn
+      Then each row has a higher id than the one before
+      And no SQL node reserves ids for later rows
+
+    @acceptance @P5
+    Scenario: The database can run the site's searches
+      When a visitor searches the site
+      Then no search of an active plugin or theme has failed for lack of an index
 
   Rule: What is written survives
 

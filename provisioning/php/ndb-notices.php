@@ -8,6 +8,7 @@
 namespace Haproof\Ndb;
 
 const OPTION_PREFIX = 'haproof_ndb_notice_';
+const SEARCH_PREFIX = 'haproof_ndb_search_'; // provisioning/clients/failed_searches.py reads these rows
 const DISMISS_ACTION = 'haproof_ndb_dismiss';
 const NOTICES_MAX = 200; // some plugins create tables with ever new names
 const CAPABILITY = 'activate_plugins';
@@ -17,48 +18,71 @@ const HEADINGS = [
 ];
 
 /** Logs the message, and stores it when the request ends. `$level` is a key of HEADINGS. */
-function report(string $level, string $message): void
+function report(string $level, string $message, ?string $extension = null): void
 {
-    static $notices = [];
-    $message = find_plugin() . $message;
-    if (!$notices) {
-        register_shutdown_function(function () use (&$notices) {
-            // Again, to run after the plugins' own last work.
-            register_shutdown_function(fn() => store_notices($notices));
-        });
-    }
-    if (!isset($notices[$message])) {
-        $notices[$message] = $level;
+    $extension ??= find_extension(list_calling_files());
+    $message = ($extension ? basename($extension) . ': ' : '') . $message;
+    if (store_later(OPTION_PREFIX . md5($message), "$level $message")) {
         error_log("haproof: $message");
     }
 }
 
-/** The folder of the plugin or theme that runs the query, with a colon; empty if WordPress itself does. */
-function find_plugin(): string
+/** Reports a search that has failed. It gets a second row, which an administrator cannot dismiss. */
+function report_search(string $table, string $extension): void
 {
-    foreach (array_column(debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS), 'file') as $file) {
-        if (preg_match('~/wp-content/(?:plugins|mu-plugins|themes)/([^/]+)~', $file, $match)) {
-            return "$match[1]: ";
+    report('error', "a search with MATCH in the table $table has failed: NDB has no FULLTEXT index", $extension);
+    $search = json_encode(compact('table', 'extension'), JSON_INVALID_UTF8_SUBSTITUTE);
+    store_later(SEARCH_PREFIX . md5($search), $search);
+}
+
+function list_calling_files(): array
+{
+    return array_column(debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS), 'file');
+}
+
+/** The first plugin or theme that has one of the files, such as `plugins/forms`; empty if none has. */
+function find_extension(array $files): string
+{
+    foreach ($files as $file) {
+        if (preg_match('~/wp-content/((?:plugins|mu-plugins|themes)/[^/]+)~', $file, $match)) {
+            return $match[1];
         }
     }
     return '';
 }
 
+/** Adds a row to the table of options when the request ends. Returns false if the request has that row already. */
+function store_later(string $name, string $value): bool
+{
+    static $rows = [];
+    if (!$rows) {
+        register_shutdown_function(function () use (&$rows) {
+            // Again, to run after the plugins' own last work.
+            register_shutdown_function(function () use (&$rows) {
+                store_rows($rows);
+            });
+        });
+    }
+    $is_new = !isset($rows[$name]);
+    $rows[$name] = $value;
+    return $is_new;
+}
+
 /** Uses a connection of its own: the plugin may have left a transaction open, which will be rolled back. */
-function store_notices(array $notices): void
+function store_rows(array $rows): void
 {
     $options = $GLOBALS['wpdb']->options;
     $database = new \wpdb(DB_USER, DB_PASSWORD, DB_NAME, DB_HOST);
     $database->suppress_errors();
     $database->query('SET SESSION lock_wait_timeout = 1');
     $room = NOTICES_MAX - count(read_notices($database));
-    foreach ($notices as $message => $level) {
-        // Changes must leave room for errors.
-        if ($room > ($level === 'error' ? 0 : NOTICES_MAX / 2)) {
+    foreach ($rows as $name => $value) {
+        // Changes must leave room for errors, and `haproof check` needs every failed search.
+        if (strpos($name, SEARCH_PREFIX) === 0 || $room > (strpos($value, 'info ') === 0 ? NOTICES_MAX / 2 : 0)) {
             $room -= (int) $database->query($database->prepare(
                 "INSERT IGNORE INTO $options (option_name, option_value, autoload) VALUES (%s, %s, 'no')",
-                OPTION_PREFIX . md5($message),
-                "$level $message",
+                $name,
+                $value,
             ));
         }
     }

@@ -9,17 +9,17 @@ class RetryingDatabase extends \wpdb
     // After these errors NDB has rolled the transaction back: lock wait, deadlock, and its class “temporary error”.
     // A lost connection, an unknown result (1296) and a failed commit (1180) are not among them.
     private const ROLLED_BACK = [1205, 1213, 1297];
-    private const NO_FULLTEXT_INDEX = [1191, 1214];
     // NDB's own codes for a transaction with more operations than its limit or its memory allows.
     private const TOO_LARGE = '/^Got (temporary )?error (233|261|921) /';
     // For a whole request, so that requests do not pile up while the cluster is in trouble.
     private const RETRY_TIME_MAX_S = 10;
     private const BATCH_ROWS = 1000;
+    private const LASTING_STATE = 'XA|LOCK|CALL|CREATE TEMPORARY|SET\b.*\b(?:ndb_\w+|transaction_allow_batching)';
 
-    private bool $is_in_transaction = false;
     /** False once the session may have a state that a rollback does not restore, or that this class cannot follow. */
     private bool $is_session_known = true;
     private float $retry_time_s = 0;
+    private float $last_retry_s = 0;
 
     /** An object with the connection and the settings of `$original`. */
     public static function take_over(\wpdb $original): self
@@ -31,14 +31,27 @@ class RetryingDatabase extends \wpdb
             }
         };
         $copy->bindTo(null, \wpdb::class)(); // also its private properties
+        Transaction::of($database)->sees_all_statements = true;
         return $database;
     }
 
     /** With the handle, a plugin can start a transaction without `query`. */
     public function __get($name)
     {
-        $this->is_session_known = $this->is_session_known && $name !== 'dbh';
+        if ($name === 'dbh') {
+            $this->is_session_known = Transaction::of($this)->sees_all_statements = false;
+        }
         return parent::__get($name);
+    }
+
+    /** A connection that is lost during a transaction fails the statement. WordPress would end the request. */
+    public function check_connection($allow_bail = true)
+    {
+        $is_connected = parent::check_connection($allow_bail && $this->reconnect_retries);
+        if (!$is_connected && !$this->reconnect_retries) {
+            $this->print_error($this->last_error = 'Lost connection to the database during a transaction');
+        }
+        return $is_connected;
     }
 
     public function query($query)
@@ -51,33 +64,16 @@ class RetryingDatabase extends \wpdb
                 return parent::query($sql);
             });
         }
-        $this->follow_session((string) $query);
+        $this->is_session_known = $this->is_session_known && !starts_with((string) $query, self::LASTING_STATE);
         return $result;
-    }
-
-    /** A transaction that NDB has rolled back counts as open until the plugin ends it. */
-    private function follow_session(string $sql): void
-    {
-        $words = 'START\s+TRANSACTION|BEGIN|COMMIT|ROLLBACK|SET|XA|LOCK|CALL|CREATE\s+TEMPORARY';
-        if (!preg_match('~^' . STATEMENT_START . "($words)\\b(.*)~is", $sql, $match)) {
-            return;
-        }
-        [$verb, $rest] = [strtoupper($match[1]), $match[2]];
-        if ($verb === 'COMMIT' || $verb === 'ROLLBACK') {
-            $this->is_in_transaction = $this->is_in_transaction && preg_match('/\b(TO|CHAIN)\b/i', $rest);
-        } elseif ($verb === 'BEGIN' || strpos($verb, 'START') === 0) {
-            $this->is_in_transaction = true;
-        } elseif ($verb !== 'SET' || preg_match('/autocommit|completion_type|ndb_|transaction_allow/i', $rest)) {
-            $this->is_session_known = false;
-        }
     }
 
     /** Whether the statement is a transaction of its own, and has no effect that outlasts a rollback. */
     private function is_repeatable(string $sql): bool
     {
         return $this->is_session_known
-            && !$this->is_in_transaction
-            && preg_match('~^' . STATEMENT_START . '(?:SELECT|INSERT|UPDATE|DELETE|REPLACE)\b~is', $sql)
+            && !Transaction::of($this)->is_open()
+            && starts_with($sql, 'SELECT|INSERT|UPDATE|DELETE|REPLACE')
             && !preg_match('/@\w+\s*:=|_LOCK\s*\(/i', $sql);
     }
 
@@ -98,7 +94,7 @@ class RetryingDatabase extends \wpdb
             }
         }
         if ($result === false) {
-            $this->report_error($sql);
+            $this->report_error();
         }
         return $result;
     }
@@ -111,12 +107,13 @@ class RetryingDatabase extends \wpdb
             $result === false
             && in_array($this->read_error_number(), self::ROLLED_BACK, true)
             && !preg_match(self::TOO_LARGE, $this->last_error)
-            && $this->retry_time_s < self::RETRY_TIME_MAX_S
+            && $this->retry_time_s + $this->last_retry_s < self::RETRY_TIME_MAX_S // a wait for a lock takes long
         ) {
             $started_s = microtime(true);
             usleep(random_int(50000, 250000)); // at random, or two statements in a deadlock would meet again
             $result = $run($sql);
-            $this->retry_time_s += microtime(true) - $started_s;
+            $this->last_retry_s = microtime(true) - $started_s;
+            $this->retry_time_s += $this->last_retry_s;
         }
         return $result;
     }
@@ -141,15 +138,13 @@ class RetryingDatabase extends \wpdb
         return false;
     }
 
-    private function report_error(string $sql): void
+    private function report_error(): void
     {
         $number = $this->read_error_number();
         if (preg_match(self::TOO_LARGE, $this->last_error)) {
             report('error', 'a statement has failed because it changes too many rows at once: raise '
                 . 'MaxNoOfConcurrentOperations and SharedGlobalMemory in ndb.parameters');
-        } elseif (in_array($number, self::NO_FULLTEXT_INDEX, true) && stripos($sql, 'AGAINST') !== false) {
-            report('error', 'a search with MATCH has failed: NDB has no FULLTEXT index');
-        } elseif ($number === 1205 && $this->is_in_transaction) {
+        } elseif ($number === 1205 && Transaction::of($this)->is_open()) {
             report('error', 'a transaction has waited too long for a lock, and NDB has rolled all of it back: raise '
                 . 'TransactionDeadlockDetectionTimeout in ndb.parameters');
         } elseif ($number === 1005) {
@@ -162,7 +157,7 @@ class RetryingDatabase extends \wpdb
 /** Whether batches delete the same rows: the statement has one table, no limit, and no condition on other rows. */
 function is_plain_delete(string $sql): bool
 {
-    $code = preg_replace('/\'(?:[^\'\\\\]++|\\\\.)*+\'|"(?:[^"\\\\]++|\\\\.)*+"|`[^`]*+`/s', ' x ', $sql);
+    $code = preg_replace('/' . STRING . '|`[^`]*+`/s', ' x ', $sql);
     return $code !== null
         && preg_match('/^\s*DELETE\s+FROM\s/i', $code)
         && !preg_match('~\b(SELECT|TABLE|USING|LIMIT|RAND)\b|/\*|--\s|#~i', $code);

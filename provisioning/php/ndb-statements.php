@@ -3,6 +3,7 @@
 
 namespace Haproof\Ndb;
 
+require_once __DIR__ . '/ndb-sql.php';
 require_once __DIR__ . '/ndb-tokens.php';
 require_once __DIR__ . '/ndb-tables.php';
 require_once __DIR__ . '/ndb-definitions.php';
@@ -10,15 +11,18 @@ require_once __DIR__ . '/ndb-rules.php';
 require_once __DIR__ . '/ndb-alteration.php';
 
 const ENGINE = 'ndbcluster';
-const STORED_PROGRAMS = ['VIEW', 'TRIGGER', 'PROCEDURE', 'FUNCTION', 'EVENT'];
 
 /**
  * The statement for NDB.
  *
  * @param callable $read_row runs a query, and returns its first row as a list; null if it has none or fails
  */
-function adapt_statement(string $sql, callable $read_row, Findings $findings): string
+function adapt_statement(string $sql, callable $read_row, Findings $findings, bool $has_one_sql_node = false): string
 {
+    if (!$has_one_sql_node && $program = find_stored_program($sql)) {
+        $findings->problems[] = "the $program is refused: NDB does not replicate it, and a failover would lose it";
+        return create_refusal('NDB does not replicate views, triggers, routines and events to the other SQL nodes');
+    }
     try {
         $tokens = Tokens::parse($sql);
     } catch (UnknownSyntax $error) {
@@ -71,8 +75,6 @@ function rewrite(Tokens $tokens, callable $read_row, Findings $findings): ?strin
     if ($tokens->accept('SAVEPOINT')) {
         $findings->problems[] = 'NDB has no savepoints: the statement SAVEPOINT fails inside a transaction, and so '
             . 'does a rollback to it';
-    } elseif ($tokens->accept('CREATE')) {
-        report_stored_program($tokens, $findings);
     }
     return null;
 }
@@ -120,15 +122,12 @@ function rewrite_alteration(array $names, array $clauses, callable $read_row, Fi
     return rtrim("ALTER TABLE $target " . implode(', ', $alteration->render($findings, $has_longer_value)));
 }
 
-function report_stored_program(Tokens $tokens, Findings $findings): void
+/** The kind and the name of the view, trigger, routine or event that `$sql` creates or changes; else null. */
+function find_stored_program(string $sql): ?string
 {
-    while (!$tokens->is_empty()) {
-        if ($kind = strtolower($tokens->accept(...STORED_PROGRAMS))) {
-            $tokens->accept('IF NOT EXISTS');
-            $findings->problems[] = "the $kind {$tokens->take_table_name()[1]} is not replicated: it exists on one SQL "
-                . 'node only';
-            return;
-        }
-        $tokens->take();
-    }
+    $name = '(?:`(?:[^`]|``)*+`|' . STRING . '|[\w$.%\x80-\xff-]++)';
+    $option = "OR REPLACE|ALGORITHM = \\w++|SQL SECURITY \\w++|DEFINER = $name(?:@$name| \\( \\))?";
+    $words = "(?:CREATE|ALTER) (?:(?:$option) )*+(VIEW|TRIGGER|PROCEDURE|FUNCTION|EVENT)\\b (?:IF NOT EXISTS )?";
+    $match = match_start($sql, "$words($name(?:\\.?$name)*+)");
+    return $match ? strtolower($match[1]) . ' ' . str_replace('`', '', $match[2]) : null;
 }

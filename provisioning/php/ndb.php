@@ -4,32 +4,54 @@
 namespace Haproof\Ndb;
 
 use function Haproof\add_hook;
+use function Haproof\setting;
 
 require_once __DIR__ . '/hooks.php';
 require_once __DIR__ . '/ndb-notices.php';
-
-// Spaces and comments, and the start of a comment that MySQL runs.
-const STATEMENT_START = '(?:\s++|/\*!\d*+|/\*.*?\*/|(?:--\s|#)[^\n]*+)*+';
+require_once __DIR__ . '/ndb-sql.php';
+require_once __DIR__ . '/ndb-transactions.php';
 
 add_hook('query', __NAMESPACE__ . '\filter_query', PHP_INT_MAX);
 // The first hook after WordPress has connected, and before its first query.
 add_hook('enable_loading_object_cache_dropin', __NAMESPACE__ . '\enable_retries');
+add_hook('template_redirect', __NAMESPACE__ . '\hold_search_page', PHP_INT_MAX, 0);
 add_hook('all_admin_notices', __NAMESPACE__ . '\show_notices', 10, 0);
 add_hook('admin_post_' . DISMISS_ACTION, __NAMESPACE__ . '\dismiss_notices', 10, 0);
 
 /** Sees every query, also with the owner's own db.php. */
 function filter_query($sql)
 {
-    $pattern = '~^' . STATEMENT_START . '(?:CREATE|ALTER|DROP\s+INDEX|SAVEPOINT)\b~is';
-    if (!is_string($sql) || !preg_match($pattern, $sql) || !uses_ndb($database = find_caller())) {
+    if (!is_string($sql) || !$sql) {
         return $sql;
     }
+    $database = find_caller();
+    if (starts_with($sql, 'CREATE|ALTER|DROP INDEX|SAVEPOINT') && uses_ndb($database)) {
+        $sql = adapt($database, $sql);
+    }
+    if (stripos($sql, 'AGAINST') !== false && starts_with($sql, 'SELECT|WITH|INSERT|REPLACE|UPDATE|DELETE')) {
+        require_once __DIR__ . '/ndb-searches.php';
+        check_search($database, $sql);
+    }
+    return Transaction::of($database)->admit($database, $sql);
+}
+
+function adapt(object $database, string $sql): string
+{
     require_once __DIR__ . '/ndb-statements.php';
     $findings = new Findings();
-    $adapted = adapt_statement($sql, fn($query) => read_row($database, $query), $findings);
+    $has_one_sql_node = defined('HAPROOF_SETTINGS') && setting('has_one_sql_node');
+    $adapted = adapt_statement($sql, fn($query) => read_row($database, $query), $findings, $has_one_sql_node);
     array_map(fn($remark) => report('info', $remark), $findings->remarks);
     array_map(fn($problem) => report('error', $problem), $findings->problems);
     return $adapted;
+}
+
+/** A template may search after it has begun its output, and a search that fails must still get its status. */
+function hold_search_page(): void
+{
+    if (is_search()) {
+        ob_start();
+    }
 }
 
 /** Replaces WordPress's own class for the database, and no other. Returns the filter's value as it is. */
@@ -46,7 +68,8 @@ function enable_retries($value)
 /** The connection that runs the query. A plugin may have one of its own, to another server. */
 function find_caller(): object
 {
-    $callers = array_column(debug_backtrace(DEBUG_BACKTRACE_PROVIDE_OBJECT | DEBUG_BACKTRACE_IGNORE_ARGS), 'object');
+    $frames = debug_backtrace(DEBUG_BACKTRACE_PROVIDE_OBJECT | DEBUG_BACKTRACE_IGNORE_ARGS, 8);
+    $callers = array_column($frames, 'object');
     return current(array_filter($callers, fn($caller) => $caller instanceof \wpdb)) ?: $GLOBALS['wpdb'];
 }
 

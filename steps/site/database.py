@@ -15,7 +15,7 @@ from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.ndb import MemberState, NdbCluster, has_joined
-from provisioning.actions.sql_node import ACCESS_DENIED, Database, MysqlAccount
+from provisioning.actions.sql_node import ACCESS_DENIED, RESERVED_IDS, Database, MysqlAccount, quote_sql
 from provisioning.clients.ssh import CommandResult
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -27,6 +27,13 @@ from steps.site.backup import restore_backup
 LOGIN_ERRORS = (ACCESS_DENIED, "ERROR 1130")
 # Writes survive the loss of all data nodes after this many checkpoint intervals: one to start it, one to write it.
 CHECKPOINTS = 2
+# For each view of information_schema: its name without the s, the prefix of its columns, and the column with the text.
+STORED_PROGRAMS = (
+    ("view", "table", "view_definition"),
+    ("trigger", "trigger", "action_statement"),
+    ("routine", "routine", "routine_definition"),
+    ("event", "event", "event_definition"),
+)
 
 
 @pytest.fixture
@@ -45,7 +52,7 @@ def database(target: Session) -> Database:
 def table(database: Database, leftovers_deleted: None) -> Iterator[str]:
     """A table that the site's account creates, as a plugin would; dropped at the end, or by the next run."""
     name = f"{TABLE_PREFIX}{secrets.token_hex(4)}"
-    database.as_site(f"CREATE TABLE {name} (id INT PRIMARY KEY, said VARCHAR(64))")
+    database.as_site(f"CREATE TABLE {name} (id INT AUTO_INCREMENT PRIMARY KEY, said VARCHAR(64))")
     yield name
     database.await_ready()
     database.as_site(f"DROP TABLE {name}")
@@ -180,8 +187,55 @@ def check_engines(found: Mapping[str, str]) -> dict[str, list[str]]:
 
 @then("every table of the site is kept by the data nodes")
 def all_tables_replicated(database: Database) -> None:
-    """Includes the tables of plugins."""
-    assert_no_failures(check_engines(read_engines(database)))
+    """Includes the tables of plugins. A table of another engine is visible on its own SQL node only."""
+    for node in database.nodes:
+        assert_no_failures(check_engines(read_engines(node)))
+
+
+def read_stored_programs(database: Database) -> set[tuple[str, ...]]:
+    """The kind, the name and a digest of the text of each view, trigger, routine and event in the site's schema."""
+    schema = quote_sql(database.site.database)
+    sql = " UNION ALL ".join(
+        f"SELECT '{kind}', {prefix}_name, MD5({text}) FROM information_schema.{kind}s WHERE {prefix}_schema = {schema}"
+        for kind, prefix, text in STORED_PROGRAMS
+    )
+    return set(database.query(sql))
+
+
+@then("all SQL nodes have the same views, triggers, routines and events")
+def same_stored_programs(database: Database) -> None:
+    """NDB does not replicate them. They come from a time with one SQL node, or from a plugin's own connection."""
+    programs = {node.machine.name: read_stored_programs(node) for node in database.nodes}
+    assert_no_failures(
+        {
+            name: [
+                f"expected the {kind} {program} as on {other}, found another or none; create it here, or drop it there"
+                for other, others in programs.items()
+                for kind, program, _ in sorted(others - own)
+            ]
+            for name, own in programs.items()
+        }
+    )
+
+
+@when("rows are written to it through each SQL node in turn", target_fixture="ids")
+def write_through_each_node(table: str, database: Database) -> list[int]:
+    """Twice, as after a failover and the way back."""
+    insert = f"INSERT INTO {table} (said) VALUES (''); SELECT LAST_INSERT_ID()"
+    return [int(node.as_site(insert)[0][0]) for node in 2 * database.nodes]
+
+
+@then("each row has a higher id than the one before")
+def ids_rise(ids: list[int]) -> None:
+    """Code that reads the rows after the last id that it has seen would skip a lower one."""
+    assert ids == sorted(ids), f"expected rising ids, found {ids}"
+
+
+@then("no SQL node reserves ids for later rows")
+def no_reserved_ids(database: Database) -> None:
+    """Also the only one: a second SQL node can be added."""
+    failure = f"expected {RESERVED_IDS} = 1, found more; a build sets it"
+    assert_no_failures({node.machine.name: failure_unless(not node.reserves_ids(), failure) for node in database.nodes})
 
 
 @then("that table is kept by the data nodes")

@@ -10,6 +10,7 @@ from pytest_bdd import given, then, when
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable
 from environments.model import Environment
+from provisioning.clients.failed_searches import list_failed_searches
 from provisioning.clients.wordpress import summarize_page
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -122,3 +123,22 @@ def sends_mail(replica_shell: ReplicaShell, environment: Environment) -> None:
     """Sent by `wp_mail`, as forms and password resets are. Whether it arrives is up to the server."""
     reason = replica_shell.run_php("mail.php", environment.wordpress.admin_email)
     assert not reason, f"expected the mail server to accept an e-mail, found: {reason}"
+
+
+@when("a visitor searches the site")
+def search_site(replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels) -> None:
+    """A replica records a failed search before it ends its response. Its status may have other causes."""
+    assert replicas, "expected a Ready replica, found none"
+    replica_tunnels.at(replicas[0]).request("GET", "/?s=haproof")
+
+
+@then("no search of an active plugin or theme has failed for lack of an index")
+def no_failed_searches(target: Session) -> None:
+    """Includes the searches of real visitors, and those whose notice an administrator has dismissed."""
+    database = target.database
+    failures = [
+        f"expected working searches, found that {search.source} uses MATCH on the table {search.table}, and NDB has no "
+        f"FULLTEXT index. Deactivate it; or turn its search off, and run: {search.create_reset_command(database)}"
+        for search in list_failed_searches(database)
+    ]
+    assert_no_failures({"search": failures})

@@ -1,6 +1,5 @@
 """Statements that NDB has rolled back are repeated if that is safe, and only then."""
 
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -18,10 +17,7 @@ ROWS = OPERATIONS_MAX + 500
 @contextmanager
 def locked_row(site: PluginSite) -> Iterator[None]:
     site.query("CREATE TABLE t (id int PRIMARY KEY, a int); INSERT t VALUES (1, 0), (2, 0)")
-    command = [*site.cluster.create_client_command(site.database), "--unbuffered"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-        print("BEGIN; SELECT id FROM t WHERE id = 1 FOR UPDATE;", file=client.stdin, flush=True)
-        assert client.stdout.readline() == "1\n"
+    with site.locking("SELECT id FROM t WHERE id = 1 FOR UPDATE"):
         yield
 
 
@@ -37,7 +33,7 @@ def fill_table(site: PluginSite, rows: int, text_bytes: int = 0) -> None:
 
 def test_statement_waits_for_a_lock_and_takes_effect_once(site: PluginSite) -> None:
     with locked_row(site):
-        script = site.start("query", "BEGIN", "COMMIT", INCREMENT)
+        script = site.start("query", "SET autocommit = 0", "BEGIN", "COMMIT", "SET autocommit = 1", INCREMENT)
         poll("two failed attempts", lambda: site.log.count("Lock wait timeout") >= 2, timeout_s=60, interval_s=0.1)
     assert [(reply["result"], reply["error"]) for reply in site.finish(script)][-1] == (1, "")
     assert site.query("SELECT a FROM t WHERE id = 1") == [["1"]]
@@ -91,8 +87,3 @@ def test_other_large_statements_change_nothing_and_are_reported(site: PluginSite
     assert [reply["result"] for reply in replies] == [False, False, 0, False]
     assert site.query("SELECT COUNT(*) FROM t WHERE a = ''") == [[str(ROWS)]]
     assert ["changes too many rows" in line for line in site.list_notices()] == [True]
-
-
-def test_search_without_fulltext_index_is_reported(site: PluginSite) -> None:
-    site.run("query", "SELECT ID FROM wp_posts WHERE MATCH (post_title) AGAINST ('plums')")
-    assert site.list_notices() == ["error a search with MATCH has failed: NDB has no FULLTEXT index"]

@@ -129,11 +129,30 @@ def test_savepoint_fails_and_is_reported_although_its_transaction_stays_open(sit
     assert site.query("SELECT autoload FROM wp_options WHERE option_name = 'home'") == [["yes"]]
 
 
+STORED_PROGRAMS = {
+    "view v": "CREATE OR REPLACE ALGORITHM=MERGE DEFINER=`root`@`localhost` SQL SECURITY INVOKER VIEW `v` AS SELECT 1",
+    "trigger g": "/*!50003 CREATE*/ /*!50003 TRIGGER g BEFORE INSERT ON t FOR EACH ROW BEGIN SET @a = 1; END */",
+    "procedure p": "create definer = current_user() procedure if not exists p() begin do 1; do 2; end",
+    "function f": "-- plugin\nCREATE DEFINER='root'@'localhost' FUNCTION f() RETURNS int DETERMINISTIC RETURN 1",
+    "event e": "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO DO 1",
+}
+
+
+def test_stored_programs_are_refused_unless_there_is_one_sql_node(site: PluginSite, monkeypatch) -> None:
+    run_all(site, f"CREATE TABLE t ({ID}, event int, `view` int)", "CREATE INDEX event ON t (event)")
+    assert all("does not replicate" in reply["error"] for reply in site.run("query", *STORED_PROGRAMS.values()))
+    assert {line.partition(" is refused")[0] for line in site.list_notices()} == {
+        f"error the {name}" for name in STORED_PROGRAMS
+    }
+    monkeypatch.setenv("SETTINGS", '{"has_one_sql_node": true}')
+    run_all(site, *STORED_PROGRAMS.values(), *(f"DROP {name}" for name in STORED_PROGRAMS))
+
+
 def test_only_administrators_see_and_dismiss_notices(site: PluginSite) -> None:
-    view = "CREATE VIEW `<b>` AS SELECT 1", "DROP VIEW `<b>`"
-    run_all(site, *view)
+    view = "CREATE VIEW `<b>` AS SELECT 1"
+    site.run("query", view)
     site.query("CREATE TABLE u (a int) ENGINE=InnoDB")
-    message = "the view &lt;b&gt; is not replicated"
+    message = "the view &lt;b&gt; is refused"
     with site.serving(), requests.Session() as administrator, requests.Session() as author:
         site.log_in(administrator)
         site.log_in(author, "author")
@@ -141,13 +160,13 @@ def test_only_administrators_see_and_dismiss_notices(site: PluginSite) -> None:
         assert message in page
         assert re.search("not replicated, and are lost.*<li>u</li>", page)
         assert "Dashboard" in authors_page
-        assert "not replicated" not in authors_page
+        assert "not replicate" not in authors_page
         link = html.unescape(re.search('href="([^"]*)">Do not show', page)[1])
         assert author.get(link).status_code == 403
         assert administrator.get(link.partition("&_wpnonce")[0]).status_code == 403
         assert site.list_notices()
         assert message not in administrator.get(link).text
-    run_all(site, *view)
+    site.run("query", view)
     assert site.list_notices() == []
 
 

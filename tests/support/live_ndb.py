@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
@@ -72,6 +72,7 @@ def create_command(program: str) -> list[str]:
 class LiveNdb:
     folder: Path
     management_port: int
+    data_nodes: list[subprocess.Popen] = field(default_factory=list)
 
     @property
     def socket(self) -> Path:
@@ -118,7 +119,7 @@ def live_ndb(environment: Environment) -> Iterator[LiveNdb]:
         stack.enter_context(run_server([programs / "ndb_mgmd", *management], folder / "management.log"))
         for node in DATA_NODES:
             data = [programs / "ndbmtd", "--foreground", f"--ndb-nodeid={node}", connect, "--connect-retry-delay=1"]
-            stack.enter_context(run_server(data, folder / f"data-{node}.log"))
+            cluster.data_nodes.append(stack.enter_context(run_server(data, folder / f"data-{node}.log")))
         server = [*create_command("mysqld"), "--user=root", f"--datadir={folder}/sql", f"--basedir={sql_programs}"]
         server += [f"--lc-messages-dir={sql_programs}/share", "--performance-schema=OFF", "--disable-log-bin"]
         server += ["--innodb-flush-method=nosync", "--innodb-buffer-pool-size=64M", "--secure-file-priv=NULL"]

@@ -100,6 +100,15 @@ class PluginSite(SiteWithPlugins):
         """Run SQL without WordPress."""
         return self.cluster.query(sql, self.database)
 
+    @contextmanager
+    def locking(self, select: str) -> Iterator[None]:
+        """Keep the lock on the one row of `select` in a transaction of another connection."""
+        command = [*self.cluster.create_client_command(self.database), "--unbuffered"]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+            print(f"BEGIN; {select};", file=client.stdin, flush=True)
+            assert client.stdout.readline()
+            yield
+
     def describe(self, table: str) -> str:
         return "\n".join(row[-1] for row in self.query(f"SHOW CREATE TABLE {table}"))
 

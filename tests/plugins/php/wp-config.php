@@ -13,6 +13,7 @@ define('WP_HTTP_BLOCK_EXTERNAL', true);
 define('DISABLE_WP_CRON', true);
 define('WP_DISABLE_FATAL_ERROR_HANDLER', true);
 define('WFWAF_ENABLED', false); // Wordfence's firewall has an HTTP client of its own
+define('HAPROOF_SETTINGS', getenv('SETTINGS') ?: '{}');
 $table_prefix = 'wp_';
 
 require_once getenv('HAPROOF_PHP') . '/ndb.php';

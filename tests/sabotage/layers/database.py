@@ -6,13 +6,15 @@ from contextlib import AbstractContextManager, contextmanager
 from environments.roles import Role
 from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
-from provisioning.actions.sql_node import quote_sql
+from provisioning.actions.sql_node import RESERVED_IDS, quote_sql
 from provisioning.nodes.ndb import CONFIG, SQL_CONFIG
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.layers.cluster import run_kubectl
+from tests.sabotage.layers.site import install_plugin
 from tests.sabotage.mutation import Mutation, TargetChange, combine_changes, disable_unit, render_edit, run_on, select
 
 SCHEMA_TABLE = "wordpress.wp_termmeta"
+SEARCH_WITH_MATCH = """add_filter("posts_search", fn($sql) => $sql ? " AND MATCH (post_title) AGAINST ('a')" : "");"""
 FORWARDING = "/etc/sysctl.d/sabotage.conf"
 sql_node, management_node, last_data_node = select(Role.NDB_SQL), select(Role.NDB_MANAGEMENT), select(Role.NDB_DATA, -1)
 
@@ -157,6 +159,22 @@ MUTATIONS = (
         ("A table that is made later is replicated too",),
         "expected it in the NDB cluster, found it in InnoDB",
         run_sql("SET GLOBAL default_storage_engine=InnoDB", "SET GLOBAL default_storage_engine=ndbcluster"),
+    ),
+    Mutation(
+        "ids-reserved-in-advance",
+        ("Ids do not fall after a failover",),
+        "expected rising ids|expected ndb_autoincrement_prefetch_sz = 1",
+        run_sql(f"SET GLOBAL {RESERVED_IDS} = 512", f"SET GLOBAL {RESERVED_IDS} = 1"),
+        may=("P11",),  # the database is not as declared
+    ),
+    Mutation(
+        "search-with-match",
+        ("The database can run the site's searches",),
+        "the mu-plugin sabotage.php uses MATCH on the table wp_posts",
+        combine_changes(
+            run_sql("DO 0", "DELETE FROM wordpress.wp_options WHERE option_name LIKE 'haproof_ndb_%'"),
+            install_plugin(SEARCH_WITH_MATCH),
+        ),
     ),
     Mutation(
         "data-node-stopped",
