@@ -95,6 +95,7 @@ from common.statusline import LINE
 from environments.model import Machine
 from environments.roles import Role
 from existing.cluster.session import AnySession
+from provisioning.actions.site import create_private_route
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.session import Session
 
@@ -677,6 +678,7 @@ class DrillRun(DrillEngine[DrillData]):
 
     def _plan_writes(self, drill_data: DrillData, uploads_wait_s: float) -> WritePlan | None:
         plan = plan_writes(self.session.environment, drill_data, uploads_wait_s, self._rates)
+        plan = plan.with_route(create_private_route(self.session.shell))
         if not self.drill.splits:
             return plan
         return plan.model_copy(update={"at_sql_nodes": plan_writes_at_sql_nodes(self.session.environment, drill_data)})

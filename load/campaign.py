@@ -197,7 +197,7 @@ class RunOptions:
                 workers=self.workers,
                 resolve=target.resolve,
                 ca=target.ca,
-                editor=create_editor(built, target) if built and log_in else None,
+                editor=create_editor(session, target) if log_in and not isinstance(session, SiteSession) else None,
                 contact=self.contact or settings.contact or (built.wordpress.admin_email if built else ""),
                 checks_pages=is_wordpress,
                 mark=MARK,

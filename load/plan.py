@@ -9,6 +9,7 @@ from environments.model import Contact, Url, Visit
 from load.brake import PATIENCE_S
 from load.results.record import Locustfile
 from load.workers.arrivals import Segment
+from provisioning.clients.private_route import SshRoute
 
 LOGGED_IN = frozenset({Visit.EDIT, Visit.PUBLISH, Visit.UPLOAD})
 WRITING = LOGGED_IN | {Visit.COMMENT}
@@ -16,11 +17,15 @@ REQUEST_RATE_MAX = 100.0  # per second, without permission: a little more than t
 
 
 class Editor(BaseModel, frozen=True, extra="forbid"):
-    """An account of the site, and the headers that Cloudflare Access demands from programs."""
+    """An account of the site, and the headers that Cloudflare Access demands from programs.
+
+    If the site has no TLS, the password takes the `route`.
+    """
 
     user: str
     password: Annotated[str, Field(repr=False)]
     headers: Annotated[Mapping[str, str], Field(repr=False)] = {}
+    route: Annotated[SshRoute | None, Field(repr=False)] = None
 
 
 class Replay(BaseModel, frozen=True, extra="forbid"):

@@ -29,9 +29,12 @@ from load.brake import CHALLENGE_HEADER, explain_throttling, name_refusal
 from load.plan import Editor, Plan
 from load.results import record
 from load.results.record import FILE, STARTED, RecordHeader
+from provisioning.actions.site import create_private_route
 from provisioning.clients.public import PublicHost
 from provisioning.clients.public_name import NoRecord, require_record
+from provisioning.clients.wordpress import is_confidential
 from provisioning.edge.publish import load_suite_token
+from provisioning.session import Session
 
 OWN_SITE = ("vip", "public")  # values of --to for the environment's own site; any other is a URL
 CHECK_TIMEOUT_S = 10
@@ -87,10 +90,11 @@ def resolve_target(session: AnySession, where: str) -> LoadTarget:
     return LoadTarget(where, {}, "", {})
 
 
-def create_editor(environment: Environment, target: LoadTarget) -> Editor:
-    """The editor's account, with the headers for Cloudflare Access."""
-    site = environment.wordpress
-    return Editor(user=site.admin_user, password=site.admin_password.reveal(), headers=target.headers)
+def create_editor(session: Session, target: LoadTarget) -> Editor:
+    """The editor's account, with the headers for Cloudflare Access or the route to the replicas."""
+    site = session.environment.wordpress
+    route = None if is_confidential(target.url) else create_private_route(session.shell)
+    return Editor(user=site.admin_user, password=site.admin_password.reveal(), headers=target.headers, route=route)
 
 
 def _open_browser(environment: Environment | OwnSite, plan: Plan) -> requests.Session:

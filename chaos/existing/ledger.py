@@ -13,17 +13,33 @@ from chaos.existing.state import connect_visitor
 from chaos.record.history import StoredItem
 from chaos.record.ledger import PREFIX
 from chaos.record.workload import EditorLogin
-from environments.site import Site
+from existing.cluster.facts import PartKind
+from existing.cluster.pod_route import PodRoute
+from existing.cluster.session import SiteSession
 from provisioning.action import ActionFailed
-from provisioning.clients.wordpress import WordPressClient, WordPressError, create_error
+from provisioning.clients.wordpress import WordPressClient, WordPressError, create_error, is_confidential
 
 KINDS = {"post": "posts", "upload": "media"}  # REST's names, by the type of write
 ANY_RUN = "[0-9]{8}-"
 PASSES_MAX = 3  # of a deletion: the last requests of a killed drill may arrive during it
 
 
-def create_login(site: Site) -> EditorLogin | None:
+def create_route(session: SiteSession) -> PodRoute:
+    """To the site's Pods, or to a web server in front of them if they only run PHP."""
+    reader, facts = session.reader, session.facts
+    proxies = [part.mobility.owner for part in facts.parts if part.kind is PartKind.PROXY and part.mobility]
+    return PodRoute(
+        kubeconfig=reader.kubeconfig.absolute(),
+        context=reader.context,
+        folder=reader.folder,
+        workloads=(facts.workload.name, *proxies),
+        url=session.site.site.base,
+    )
+
+
+def create_login(session: SiteSession) -> EditorLogin | None:
     """The login of the user for drills; None if there is none. It contains a secret."""
+    site = session.site.site
     secret = site.application_password or site.password
     if not (site.user and secret):
         return None
@@ -33,22 +49,23 @@ def create_login(site: Site) -> EditorLogin | None:
         password=secret.reveal(),
         is_application_password=bool(site.application_password),
         ca=str(Path(site.ca).absolute()) if site.ca else "",
+        route=None if is_confidential(site.base) else create_route(session),
     )
 
 
 class SiteData:
     """What the drill with this `token` has written; without a token, all drills. Nothing without a user."""
 
-    def __init__(self, site: Site, token: str = "") -> None:
+    def __init__(self, session: SiteSession, token: str = "") -> None:
         self.prefix = f"{PREFIX}{token}-" if token else PREFIX
-        self._site = site
+        self._session, self._site = session, session.site.site
         # WordPress adds a number to the name of a file that is taken.
         self._title = re.compile(rf"{re.escape(self.prefix)}{'' if token else ANY_RUN}([0-9a-f]{{16}})(-\d+)?(\.png)?")
 
     @cached_property
     def login(self) -> EditorLogin | None:
         """As `create_login`."""
-        return create_login(self._site)
+        return create_login(self._session)
 
     def read(self) -> list[StoredItem]:
         """All drafts and uploads, with digests of their current content; raises ActionFailed and OSError."""

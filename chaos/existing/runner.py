@@ -165,7 +165,7 @@ class SiteDrillRun(DrillEngine[SiteData]):
 
     def _plan(self, roles: RoleSnapshot, timers: Timers) -> Sequence[Sequence[PlannedFault]]:
         faults = drills.plan_fault(self.session, self.drill, roles, self.seed)
-        self._data = SiteData(self.session.site.site, f"{int(time.time()) % 10**8:08d}")
+        self._data = SiteData(self.session, f"{int(time.time()) % 10**8:08d}")
         self._probes, self._writes = plan_site_probes(self.session), self._try_writers()
         intervals_s = {probe.service: probe.interval_s for probe in self._probes.probes}
         intervals_s |= {f"write/{one.kind}": one.interval_s for one in (self._writes.writers if self._writes else ())}
@@ -188,7 +188,7 @@ class SiteDrillRun(DrillEngine[SiteData]):
         if not (login := self._data.login):
             return None
         # Of drills that were killed. `_delete_leftovers` would repeat a wrong login until a plugin bans this computer.
-        SiteData(self.session.site.site).delete()
+        SiteData(self.session).delete()
         prefix = self._data.prefix
         posts = PostWriter(
             prefix=prefix, interval_s=services.POST_INTERVAL_S, timeout_s=EDITOR_TIMEOUT_S, is_draft=True

@@ -163,7 +163,7 @@ def heal_all(session: AnySession, locked: Callable[[], AbstractContextManager[bo
             with locked() as exclusive:
                 healed += journal.heal(session)
                 if isinstance(session, SiteSession):
-                    SiteData(session.site.site).delete()
+                    SiteData(session).delete()
                 elif exclusive:
                     delete_leftovers(session)
             return healed

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
 import pymysql
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
@@ -25,7 +25,9 @@ from chaos.record.recorder import run_recorder
 from chaos.record.shoppers import SHOPPERS, Shoppers
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
-from provisioning.clients.wordpress import WordPressClient, png
+from existing.cluster.pod_route import PodRoute
+from provisioning.clients.private_route import SshRoute
+from provisioning.clients.wordpress import SiteFailed, WordPressClient, WordPressError, png
 
 PAYLOAD_BYTES = 200  # random content of each item
 
@@ -46,7 +48,7 @@ class ItemWriter(BaseModel):
     def put(self, name: str, content: bytes) -> None:
         """Return when the write is acknowledged; raises any exception if it is not."""
 
-    def reset(self) -> None:
+    def reset(self, failure: Exception) -> None:
         """Discard the connection or the login after a failed write; the next write makes a new one."""
 
 
@@ -66,7 +68,7 @@ class RowWriter(ItemWriter):
         with self._connection.cursor() as cursor:
             cursor.execute(f"INSERT INTO {self.table} VALUES (%s, %s, %s)", row)
 
-    def reset(self) -> None:
+    def reset(self, failure: Exception) -> None:
         """Close the connection, whatever its state."""
         if self._connection is not None:
             with suppress(pymysql.err.Error, OSError):
@@ -75,8 +77,9 @@ class RowWriter(ItemWriter):
 
 
 class EditorLogin(BaseModel):
-    """An editor's login, shared by all writers that need one, and repeated after a failure.
+    """An editor's login, shared by all writers that need one, and repeated after a refusal.
 
+    Only the password takes the `route`; writes go to `url`.
     WordPress keeps all sessions of an account in one value: of two simultaneous logins, one is lost.
     """
 
@@ -86,6 +89,7 @@ class EditorLogin(BaseModel):
     password: str
     is_application_password: bool = False
     ca: str = ""  # a file; the system's CAs if empty
+    route: SshRoute | PodRoute | None = None
     _client: WordPressClient | None = PrivateAttr(default=None)
     _last: WordPressClient | None = PrivateAttr(default=None)
     _lock: threading.Lock = PrivateAttr(default_factory=threading.Lock)
@@ -95,7 +99,7 @@ class EditorLogin(BaseModel):
         """A client that is logged in; raises the errors of a login."""
         with self._lock:
             if self._client is None:
-                client = WordPressClient(self.url)
+                client = WordPressClient(self.url, route=self.route)
                 use_editor_ports(client.session)
                 client.session.verify = self.ca or True
                 if self.is_application_password:
@@ -125,9 +129,10 @@ class EditorWriter(ItemWriter):
         """Use this login, which all writers of a plan share."""
         self._login = login
 
-    def reset(self) -> None:
-        """Log in again next time: the session may have caused the failure."""
-        self._login.forget()
+    def reset(self, failure: Exception) -> None:
+        """Log in again next time if the site has refused the write. A session outlasts other failures."""
+        if isinstance(failure, WordPressError) and not isinstance(failure, SiteFailed):
+            self._login.forget()
 
 
 class PostWriter(EditorWriter):
@@ -171,6 +176,10 @@ class WritePlan(BaseModel):
     at_sql_nodes: tuple[RowWriter, ...] = ()
     shoppers: Shoppers | None = None
 
+    def with_route(self, route: SshRoute) -> Self:
+        """The same plan, whose editor logs in by this route."""
+        return self.model_copy(update={"editor": self.editor.model_copy(update={"route": route})})
+
 
 def write_item(writer: AnyWriter, intended_s: float) -> WriteResult:
     """Write one item, and return the result."""
@@ -181,7 +190,7 @@ def write_item(writer: AnyWriter, intended_s: float) -> WriteResult:
         writer.put(name, content)
     except Exception as failure:  # noqa: BLE001 - any error is a failed write, and is recorded
         error = f"{type(failure).__name__}: {failure}"
-        writer.reset()
+        writer.reset(failure)
     return WriteResult(
         item_type=writer.kind,
         name=name,

@@ -6,7 +6,7 @@ import random
 import re
 import threading
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol
 from urllib.parse import SplitResult, urlencode, urlsplit
@@ -15,7 +15,8 @@ from environments.model import Visit
 from load.brake import BOT_CHECK, RATE_LIMIT
 from load.plan import Editor, Replay
 from load.results.record import CUT_OFF
-from provisioning.clients.wordpress import PRIVATE, png
+from provisioning.clients.signed_cookies import CookieSigner
+from provisioning.clients.wordpress import PRIVATE, WordPressClient, png
 
 OK, CREATED, FOUND = 200, 201, 302
 # WordPress' flood protection: one comment per address is accepted every 15 s, others get 429.
@@ -89,6 +90,7 @@ class Login:
 
     cookies: Mapping[str, str]
     nonce: str
+    signer: CookieSigner | None = None
 
 
 def path_of(url: SplitResult) -> str:
@@ -221,7 +223,7 @@ class EditorJourneys:
         expected: int = OK,
     ) -> str:
         login = self.login or self._obtain_login(browser)
-        all_headers = {**self._headers(login.cookies), "X-WP-Nonce": login.nonce, **headers}
+        all_headers = self._create_headers(login, method, path, body, {"X-WP-Nonce": login.nonce, **headers})
         try:
             return browser.send(name, method, path, body=body, headers=all_headers, expected=(expected,))
         except RequestFailed as error:
@@ -241,16 +243,26 @@ class EditorJourneys:
         return self.login
 
     def _log_in(self, browser: Browser) -> Login:
-        form = {"log": self.editor.user, "pwd": self.editor.password, "wp-submit": "Log In", "testcookie": "1"}
-        headers = {**FORM, **self.editor.headers, "Cookie": "wordpress_test_cookie=WP Cookie check"}
-        browser.send("login", "POST", "/wp-login.php", body=urlencode(form), headers=headers, expected=(FOUND,))
-        cookies = browser.cookies()
+        if self.editor.route:
+            client = WordPressClient(f"http://{browser.host}", route=self.editor.route)
+            client.log_in(self.editor.user, self.editor.password)
+            login = Login({cookie.name: cookie.value or "" for cookie in client.session.cookies}, "", client.signer)
+        else:
+            form = {"log": self.editor.user, "pwd": self.editor.password, "wp-submit": "Log In", "testcookie": "1"}
+            headers = {**FORM, **self.editor.headers, "Cookie": "wordpress_test_cookie=WP Cookie check"}
+            browser.send("login", "POST", "/wp-login.php", body=urlencode(form), headers=headers, expected=(FOUND,))
+            login = Login(browser.cookies(), "")
         path = "/wp-admin/admin-ajax.php?action=rest-nonce"
-        return Login(cookies, browser.send("nonce", "GET", path, headers=self._headers(cookies)).strip())
+        nonce = browser.send("nonce", "GET", path, headers=self._create_headers(login, "GET", path, "", {}))
+        return replace(login, nonce=nonce.strip())
 
-    def _headers(self, cookies: Mapping[str, str]) -> dict[str, str]:
-        cookie = "; ".join(f"{name}={value}" for name, value in cookies.items())
-        return {**self.editor.headers, **({"Cookie": cookie} if cookie else {})}
+    def _create_headers(
+        self, login: Login, method: str, path: str, body: bytes | str, headers: Mapping[str, str]
+    ) -> dict[str, str]:
+        cookie = "; ".join(f"{name}={value}" for name, value in login.cookies.items())
+        if login.signer:
+            cookie = login.signer.sign(method, path, {**headers, "Cookie": cookie}, body)
+        return {**self.editor.headers, **({"Cookie": cookie} if cookie else {}), **headers}
 
 
 VisitFunction = Callable[[Browser], None]

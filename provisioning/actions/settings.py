@@ -11,6 +11,7 @@ import requests
 
 from environments.model import Environment
 from provisioning.action import ActionFailed
+from provisioning.actions.site import create_private_route
 from provisioning.actions.sql_node import Database, quote_sql
 from provisioning.clients.wordpress import WordPressClient, WordPressError
 from provisioning.target.record import encode_text
@@ -97,8 +98,9 @@ class SiteSettings:
     def _admitted(self, login: str) -> bool:
         """Whether a user can log in with the administrator's declared password; raises RequestException."""
         site = self.environment.wordpress
+        client = WordPressClient(f"http://{site.vip}", "", route=create_private_route(self.database.shell))
         try:
-            WordPressClient(f"http://{site.vip}", "").log_in(login, site.admin_password.reveal())
+            client.log_in(login, site.admin_password.reveal())
         except WordPressError:
             return False
         return True

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import re
+import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,6 +26,8 @@ from provisioning.actions.site_files import (
 )
 from provisioning.actions.sql_node import PORT, Database
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
+from provisioning.clients.private_route import RELAY, SshRoute, explain_failure
+from provisioning.clients.ssh import Shell
 from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
 from provisioning.nas.place import Place
 from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, read_code
@@ -224,6 +227,14 @@ def create_manifests(
             },
         },
     ]
+
+
+def create_private_route(shell: Shell) -> SshRoute:
+    """The way of passwords to the site's replicas."""
+    labels = " ".join(f"--label {key}={value}" for key, value in LABELS.items())
+    script = f"exec bash -c {shlex.quote(RELAY.format(labels=labels, host=shell.environment.wordpress.vip))}"
+    workers = shell.environment.with_role(Role.WORKER)
+    return SshRoute(commands={worker.name: tuple(shell.command(worker, script)) for worker in workers})
 
 
 def call_if_there(call: Callable[..., Any], *arguments: object) -> Any:
@@ -456,9 +467,9 @@ class SiteInstalled:
     def _site(self) -> WordPressClient:
         """The site under its public name, which the installer stores in its content."""
         environment = self.cluster.environment
-        return WordPressClient(
-            f"http://{environment.wordpress.vip}", environment.edge.public_host if environment.edge else ""
-        )
+        host = environment.edge.public_host if environment.edge else ""
+        route = create_private_route(self.cluster.shell)
+        return WordPressClient(f"http://{environment.wordpress.vip}", host, route=route)
 
     def pending(self) -> Sequence[str]:
         """One line unless it is installed."""
@@ -493,7 +504,7 @@ class SiteInstalled:
             except WordPressError as error:
                 raise NotYet(self._without_database() if NO_DATABASE in str(error) else str(error)) from error
             except requests.RequestException as error:
-                raise NotYet(f"{settings.vip} does not answer: {type(error).__name__}") from error
+                raise NotYet(f"{settings.vip} does not answer: {explain_failure(error)}") from error
             return True
 
         try:

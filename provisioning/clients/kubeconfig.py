@@ -3,16 +3,22 @@
 import json
 import os
 import re
+import socket
 import ssl
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 import urllib3
+import websocket
 import yaml
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
+from kubernetes.stream.ws_client import PortForward
 
 from provisioning.clients.kube_login import create_pool, load_login
 
@@ -109,9 +115,39 @@ class ClusterReader:
         """The object at a path of the API; raises ClusterUnreadable."""
         return self._request("GET", path)
 
+    @contextmanager
+    def forward(self, namespace: str, pod: str, port: int) -> Iterator[socket.socket]:
+        """A connection to a port of a Pod, as by `kubectl port-forward`; raises ClusterUnreadable."""
+        settings, pool = self._api
+        url = f"ws{self.server.removeprefix('http').rstrip('/')}/api/v1/namespaces/{namespace}/pods/{pod}/portforward"
+        options: dict[str, Any] = {"http_no_proxy": ["*"]}
+        if isinstance(pool, urllib3.ProxyManager) and (proxy := pool.proxy):
+            login = tuple(map(unquote, proxy.auth.split(":", 1))) if proxy.auth else None
+            options = {"http_proxy_host": proxy.host, "http_proxy_port": proxy.port, "http_proxy_auth": login}
+        tls = {"context": pool.connection_pool_kw["ssl_context"], "server_hostname": settings.tls_server_name}
+        try:
+            stream = websocket.create_connection(
+                f"{url}?ports={port}",
+                self.timeout_s,
+                header=self._create_headers(),
+                subprotocols=["v4.channel.k8s.io"],
+                sslopt={key: value for key, value in tls.items() if value},
+                redirect_limit=0,
+                **options,
+            )
+        except (websocket.WebSocketException, OSError) as error:
+            status = getattr(error, "status_code", 0)
+            cause = "its user needs the rights to get and to create pods/portforward" if status == 403 else ""
+            message = f"the API at {self.server} forwards no port of {pod}: {cause or status or type(error).__name__}"
+            raise ClusterUnreadable(message, status) from error
+        with closing(PortForward(stream, [port])) as ports:
+            yield ports.socket(port)
+
+    def _create_headers(self) -> dict[str, str]:
+        return {login["key"]: login["value"].strip() for login in self._api[0].auth_settings().values()}
+
     def _request(self, method: str, path: str, content: Item | None = None) -> Item:
-        (settings, pool), body = self._api, json.dumps(content) if content else None
-        headers = {login["key"]: login["value"].strip() for login in settings.auth_settings().values()}
+        pool, headers, body = self._api[1], self._create_headers(), json.dumps(content) if content else None
         if body:
             headers["Content-Type"] = "application/merge-patch+json" if method == "PATCH" else "application/json"
         try:

@@ -4,11 +4,14 @@ import re
 import zlib
 from dataclasses import dataclass, field
 from typing import Any, Self
+from urllib.parse import urlsplit
 
 import requests
 from bs4 import BeautifulSoup
 
 from common.verdict import FailureSeen
+from provisioning.clients.private_route import Route, RouteAdapter
+from provisioning.clients.signed_cookies import CookieSigner
 
 TIMEOUT_S = 30
 INSTALL_TIMEOUT_S = 240  # NDB creates tables slowly
@@ -19,6 +22,7 @@ BEHIND_TLS = {"X-Forwarded-Proto": "https"}
 # The status of test posts. Only editors can read them, and plugins do not announce them to subscribers.
 PRIVATE = "private"
 PER_PAGE = 100  # the most that the REST API lists at once
+LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|::1")
 
 
 class WordPressError(Exception):
@@ -38,6 +42,12 @@ def create_error(request: str, reply: requests.Response) -> WordPressError:
     is_empty = reply.status_code == requests.codes.ok and not reply.text.strip()
     kind = SiteFailed if is_empty or reply.status_code >= requests.codes.server_error else WordPressError
     return kind(f"{request} returned {reply.status_code}: {summarize_page(reply.text)}")
+
+
+def is_confidential(url: str) -> bool:
+    """Whether requests for this URL are encrypted, or stay on this computer."""
+    parts = urlsplit(url)
+    return parts.scheme == "https" or bool(LOOPBACK.fullmatch(parts.hostname or ""))
 
 
 @dataclass(frozen=True)
@@ -69,11 +79,14 @@ class WordPressClient:
     """A visitor of a WordPress site, with cookies.
 
     `url` is the address to connect to, and `host` the Host header, if it is another one: for requests to one replica.
+    Passwords take the `route`. After a login, `signer` keeps the cookies' secrets out of all other requests.
     """
 
     url: str
     host: str = ""
     session: requests.Session = field(default_factory=requests.Session)
+    route: Route | None = None
+    signer: CookieSigner | None = None
     _nonce: str = field(default="", init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -87,16 +100,28 @@ class WordPressClient:
         # Set here, because a session would select cookies by the address in `url`, not by `host`.
         if self.session.cookies:
             headers["Cookie"] = "; ".join(f"{cookie.name}={cookie.value}" for cookie in self.session.cookies)
+            arguments.setdefault("auth", self.signer)
         return self.session.request(
             method, f"{self.url}{path}", headers=headers, timeout=timeout_s, allow_redirects=False, **arguments
         )
 
     def at(self, url: str) -> Self:
         """The same visitor, cookies included, at another address of the same site."""
-        other = type(self)(url, self.host or self.url.partition("://")[2])
+        other = type(self)(url, self.host or self.url.partition("://")[2], route=self.route, signer=self.signer)
         for cookie in self.session.cookies:
             other.session.cookies.set(cookie.name, cookie.value or "")
         return other
+
+    def privately(self) -> Self:
+        """The same visitor, for requests or responses with a password; raises ValueError without a safe way."""
+        if self.route:
+            session = requests.Session()
+            session.cookies, session.headers = self.session.cookies, self.session.headers
+            session.mount("http://", RouteAdapter(self.route))
+            return type(self)(self.url, self.host, session, self.route)
+        if not is_confidential(self.url):
+            raise ValueError(f"no password is sent to {self.url} in clear text; the client needs a route")
+        return self
 
     def installed(self) -> bool:
         """Whether the login page does not redirect to the installer; raises WordPressError and RequestException."""
@@ -119,7 +144,7 @@ class WordPressClient:
             "blog_public": "1",
             "language": "",
         }
-        reply = self.request("POST", f"{INSTALLER}?step=2", data=form, timeout_s=INSTALL_TIMEOUT_S)
+        reply = self.privately().request("POST", f"{INSTALLER}?step=2", data=form, timeout_s=INSTALL_TIMEOUT_S)
         if reply.status_code != requests.codes.ok or not self.installed():
             raise create_error("the installer", reply)
 
@@ -128,7 +153,8 @@ class WordPressClient:
         self._nonce = ""
         self.session.cookies.set("wordpress_test_cookie", "WP Cookie check")
         form = {"log": user, "pwd": password, "wp-submit": "Log In", "testcookie": "1"}
-        reply = self.request("POST", "/wp-login.php", data=form)
+        reply = self.privately().request("POST", "/wp-login.php", data=form)
+        self.signer = CookieSigner.accept_offer(reply)
         if not self.logged_in_cookies():
             raise create_error("the login", reply)
 
@@ -210,12 +236,12 @@ class WordPressClient:
 
     def make_application_password(self, name: str) -> ApplicationPassword:
         """Create one for the logged-in user; raises WordPressError and RequestException."""
-        made = self._rest("POST", "users/me/application-passwords", json={"name": name}, headers=BEHIND_TLS)
+        made = self.privately()._rest("POST", "users/me/application-passwords", json={"name": name}, headers=BEHIND_TLS)
         return ApplicationPassword(str(made["uuid"]), str(made["password"]))
 
     def revoke(self, password: ApplicationPassword) -> None:
         """Delete an application password; raises WordPressError and RequestException."""
-        self._rest("DELETE", f"users/me/application-passwords/{password.id}", headers=BEHIND_TLS)
+        self.privately()._rest("DELETE", f"users/me/application-passwords/{password.id}", headers=BEHIND_TLS)
 
     def delete(self, kind: str, number: int) -> None:
         """Remove a post (`posts`) or a file (`media`) for good; raises WordPressError and RequestException."""

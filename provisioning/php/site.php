@@ -10,6 +10,8 @@ require_once __DIR__ . '/mail.php';
 require_once __DIR__ . '/stock.php';
 if (is_external()) {
     require_once __DIR__ . '/access.php';
+} else {
+    require_once __DIR__ . '/signed-cookies.php';
 }
 // Drills record which replica has responded. The public does not learn the names of nodes.
 $haproof_is_inside = ($_SERVER['HTTP_HOST'] ?? '') === setting('vip');

@@ -11,7 +11,6 @@ import pytest
 import requests
 from pytest_bdd import given, then
 
-from chaos.page_cache import connect_to_service
 from common.verdict import NotTested
 from environments.model import Environment
 from provisioning.clients.access import redirects_to_login
@@ -87,14 +86,12 @@ def all_guarded(public: PublicHost) -> None:
 @pytest.fixture
 def application_password(editor: SiteEditor) -> Iterator[ApplicationPassword]:
     """An application password of the site's administrator; revoked after the scenario."""
-    # A page cache does not let a client claim TLS, without which WordPress has no such passwords.
-    client = editor.client.at(editor.origin) if editor.origin else editor.client
     try:
-        made = client.make_application_password(f"haproof {secrets.token_hex(4)}")
+        made = editor.client.make_application_password(f"haproof {secrets.token_hex(4)}")
     except WordPressError as error:
         raise NotTested(f"the site creates no application password to test: {error}") from error
     yield made
-    client.revoke(made)
+    editor.client.revoke(made)
 
 
 def build_logins(user: str, password: str, application_password: str) -> dict[str, dict[str, Any]]:
@@ -121,11 +118,13 @@ def logs_in(reply: requests.Response) -> bool:
 
 
 @given("right passwords, which the site accepts at its virtual address", target_fixture="valid_logins")
-def valid_logins(environment: Environment, application_password: ApplicationPassword) -> dict[str, dict[str, Any]]:
+def valid_logins(
+    environment: Environment, editor: SiteEditor, application_password: ApplicationPassword
+) -> dict[str, dict[str, Any]]:
     """Requests with these passwords. If the virtual address rejected them, too, the test would prove nothing."""
     site = environment.wordpress
     logins = build_logins(site.admin_user, site.admin_password.reveal(), application_password.password)
-    inside = connect_to_service(environment)
+    inside = WordPressClient(editor.client.url, route=editor.client.route).privately()
     refused = [name for name, login in logins.items() if not logs_in(inside.request(**login, headers=BEHIND_TLS))]
     if refused:
         raise NotTested(

@@ -4,7 +4,7 @@ import base64
 import secrets
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
 import pytest
@@ -13,14 +13,15 @@ from kubernetes.client.exceptions import ApiException
 from pytest_bdd import given, then, when
 
 from chaos.drills import DRILLS
-from chaos.page_cache import connect_to_service, connect_to_wordpress
+from chaos.page_cache import connect_to_wordpress
 from chaos.record.ledger import PREFIX, delete_leftovers
 from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
 from environments.roles import Role
-from provisioning.actions.site import CLAIM, NAME, NAMESPACE, SELECTOR, VOLUME, site_pods
+from provisioning.actions.site import CLAIM, NAME, NAMESPACE, SELECTOR, VOLUME, create_private_route, site_pods
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
+from provisioning.clients.private_route import Route
 from provisioning.clients.wordpress import Media, Post, WordPressClient, png, read_title
 from provisioning.nas.place import Place
 from provisioning.session import Session
@@ -45,15 +46,11 @@ MARK = f"{PREFIX}scenario-"  # posts and images are removed by the same mark as 
 
 @dataclass
 class SiteEditor:
-    """A logged-in editor, with the posts and images to remove afterwards.
-
-    If `client` goes through a page cache, `origin` is the URL of the site behind it.
-    """
+    """A logged-in editor, with the posts and images to remove afterwards."""
 
     client: WordPressClient
     posts: list[Post] = field(default_factory=list)
     media: list[tuple[Media, bytes]] = field(default_factory=list)
-    origin: str = ""
 
     def publish(self) -> None:
         """Publish a post with a unique title, and with a link to the site as the editor sees it."""
@@ -131,11 +128,17 @@ def leftovers_deleted(target: Session) -> None:
 
 
 @pytest.fixture
-def editor(environment: Environment, leftovers_deleted: None) -> Iterator[SiteEditor]:
+def private_route(target: Session) -> Route:
+    """The way of passwords to the site."""
+    return create_private_route(target.shell)
+
+
+@pytest.fixture
+def editor(environment: Environment, private_route: Route, leftovers_deleted: None) -> Iterator[SiteEditor]:
     """The site's administrator, logged in at the virtual address; their content is removed afterwards."""
-    visitor = create_visitor(environment)
+    visitor = replace(create_visitor(environment), route=private_route)
     visitor.log_in(environment.wordpress.admin_user, environment.wordpress.admin_password.reveal())
-    editor = SiteEditor(visitor, origin=connect_to_service(environment).url if environment.page_cache else "")
+    editor = SiteEditor(visitor)
     yield editor
     editor.clear()
 

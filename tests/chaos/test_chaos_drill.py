@@ -101,6 +101,7 @@ class FakeSession:
     hypervisor: object
     cluster: object
     limit_s: float | None = None
+    shell: object = None
 
 
 @dataclass
@@ -253,7 +254,9 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     monkeypatch.setattr(runner, "delete_leftovers", do_nothing)
     monkeypatch.setattr(runner, "choose_rates", lambda _: Rates.within(0.5))
     monkeypatch.setattr(runner, "plan_probes", lambda *_: probe_plan)
+    write_plan.with_route = lambda _: write_plan
     monkeypatch.setattr(runner, "plan_writes", lambda *_: write_plan)
+    monkeypatch.setattr(runner, "create_private_route", do_nothing)
     monkeypatch.setattr(runner, "full_recovery", lambda _: Budget({"boot": 2.0}))
     durations_s = {"STEADY_S": 0.6, "STEADY_CHECK_INTERVAL_S": 0.05, "WRITTEN_WITHIN_S": 0.1, "AFTERWARDS_S": 0.3}
     durations_s |= {"CHECK_INTERVAL_S": 0.05, "AFTERWARDS_MAX_S": 1.0}

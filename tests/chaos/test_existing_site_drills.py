@@ -332,7 +332,7 @@ def test_journal_knows_a_machine_without_a_vm_by_its_name(site):
 
 
 def test_ledger_deletes_a_draft_that_arrives_during_the_deletion(site, monkeypatch):
-    data = SiteData(open_site(site.write_file(user=True)).site.site, "12345678")
+    data = SiteData(open_site(site.write_file(user=True)), "12345678")
     client, late = data.login.client, [f"{data.prefix}{2:016x}"]
     client.save_draft(f"{data.prefix}{1:016x}", "text")
     delete = type(client).delete
@@ -348,7 +348,7 @@ def test_ledger_deletes_a_draft_that_arrives_during_the_deletion(site, monkeypat
 
 
 def test_ledger_deletes_only_what_drills_wrote_and_finds_more_than_a_page(site):
-    settings = open_site(site.write_file(user=True)).site.site
+    settings = open_site(site.write_file(user=True))
     data = SiteData(settings, "12345678")
     for number in range(101):
         data.login.client.save_draft(f"{data.prefix}{number:016x}", "text")
@@ -434,7 +434,7 @@ def test_site_with_https_is_probed_and_takes_an_application_password(site):
         session = open_site(str(file))
         plan = ProbePlan.model_validate_json(runner.plan_site_probes(session).model_dump_json())
         errors = {probe.service: run_probe(probe, 0).error for probe in plan.probes}
-        data = SiteData(session.site.site, "12345678")
+        data = SiteData(session, "12345678")
         data.login.client.upload(f"{data.prefix}{1:016x}.png", b"image")
         assert [item.item_type for item in data.read()] == ["upload"]
     assert errors == {"public": "", "page/public": "", "api/read": ""}

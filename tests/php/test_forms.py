@@ -86,11 +86,62 @@ def test_open_path_does_no_other_action_of_the_login_page(edge, query):
 
 
 def test_locked_out_scenario(site, edge, files):
-    arguments = (forms.serve_login_form(files), edge.public, site.environment)
+    arguments = (forms.serve_login_form(files), edge.public, site.environment, None)
     forms.staff_locked_out(*arguments)
     for plugin, failed in ((mutations.ACCEPT_PASSWORDS, "password"), (mutations.ACCEPT_COOKIES, "cookies")):
         with site.plugin(plugin), pytest.raises(AssertionError, match=f"^{failed}: expected no login, found one$"):
             forms.staff_locked_out(*arguments)
+
+
+@pytest.fixture
+def staff_cookies(site, edge):
+    """WordPress's cookies of the administrator for the public host, in a browser that has not passed Access."""
+    inside, browser = site.visit(edge.public.name), forms.open_browser(edge.public)
+    inside.log_in(site.environment.wordpress.admin_user, site.environment.wordpress.admin_password.reveal())
+    browser.session.cookies.update({c.name: c.value for c in inside.session.cookies if c.name.startswith("wordpress")})
+    return browser
+
+
+def test_no_header_or_cookie_of_a_visitor_proves_access(staff_cookies):
+    token = jwt.encode({"exp": int(time.time()) + 600}, "k" * 32)
+    headers = {"Cf-Access-Jwt-Assertion": token, "Cf-Access-Authenticated-User-Email": "editor@example.org"}
+    for cookies in ({}, {"haproof_access": f"{2**40}.{'0' * 64}"}, {"CF_Authorization": token}):
+        staff_cookies.session.cookies.update(cookies)
+        reply = staff_cookies.request("GET", forms.NONCE, headers=headers)
+        assert (reply.status_code, reply.cookies.get("haproof_access")) == (400, None)
+
+
+def test_plugins_get_no_staff_early_by_a_parameter_or_by_a_reset(site, staff_cookies):
+    early = 'require_once ABSPATH . WPINC . "/pluggable.php"; wp_cookie_constants(); wp_get_current_user();'
+    plugin = """add_action("init", fn() => match ($_POST["do"]) {
+        "cookie" => exit("user " . wp_validate_auth_cookie(rawurldecode($_POST["cookie"]), "logged_in")),
+        "reset" => reset_password(get_userdata(1), "another password"),
+        "user" => exit("user " . get_current_user_id()),
+    });"""
+    cookie = staff_cookies.session.cookies[staff_cookies.logged_in_cookies()[0]]
+    with site.plugin(early + plugin):
+        replies = [
+            staff_cookies.request("POST", "/", data={"do": action, "cookie": cookie})
+            for action in ("user", "cookie", "reset")
+        ]
+    assert (replies[0].text, [reply.status_code for reply in replies]) == ("user 0", [200, 403, 403])
+
+
+def test_editor_with_a_service_token_works_also_without_public_forms(site, edge):
+    """Access gives it no cookie. The REST API is outside Access, and admin-ajax.php on either side."""
+    account, settings = Account(site.environment), site.environment.wordpress
+    token = account.make_service_token(f"{site.environment.tag} suite")
+    for action in (FormsClosed(account, everything=True), FormsOpened(account)):
+        action.apply()
+        browser = forms.open_browser(edge.public)
+        browser.session.headers.update(token.headers)
+        browser.log_in(settings.admin_user, settings.admin_password.reveal())
+        browser.delete("posts", browser.save_private("by the REST API", "text").id)
+        assert "CF_Authorization" not in browser.session.cookies
+        assert 'id="wpadminbar"' in browser.request("GET", "/").text
+    expiry, _, signature = browser.session.cookies.pop("haproof_access").partition(".")
+    browser.session.cookies.set("haproof_access", f"{int(expiry) + 1}.{signature}")
+    assert browser.request("GET", forms.NONCE).status_code == 400
 
 
 def test_admitted_scenario(site, edge, session):

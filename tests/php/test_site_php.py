@@ -161,3 +161,11 @@ def test_installer_sends_no_request_to_the_public_host(environment, script, url,
     }}
     echo json_encode($response === false);"""
     assert json.loads(run_php(environment, PUBLIC, code, script_name=script)) == is_sent
+
+
+@pytest.mark.parametrize("public_forms", [True, False])
+@pytest.mark.parametrize("script", ["/index.php", "/xmlrpc.php", "/wp-admin/admin-ajax.php", "/wp-login.php"])
+def test_passwords_of_staff_need_a_passage_wherever_access_may_be_absent(environment, public_forms, script):
+    environment = change(environment, "edge", public_forms=public_forms)
+    code = "echo json_encode(isset($GLOBALS['wp_filter']['check_password']));"
+    assert json.loads(run_php(environment, PUBLIC, code, script_name=script)) == (script != "/wp-login.php")

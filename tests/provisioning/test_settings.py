@@ -23,6 +23,8 @@ class FakeDatabase:
         self.logins = logins
         self.queries: list[str] = []
 
+    shell = None
+
     def query(self, sql: str) -> list[tuple[str, ...]]:
         self.queries.append(sql)
         if sql.startswith("SELECT user_pass"):
@@ -49,6 +51,7 @@ def logins(monkeypatch: pytest.MonkeyPatch) -> set[str]:
             raise WordPressError("wrong password")
 
     monkeypatch.setattr(WordPressClient, "log_in", log_in)
+    monkeypatch.setattr("provisioning.actions.settings.create_private_route", lambda _: None)
     monkeypatch.setattr("environments.secret.SecretRef.reveal", lambda _: "secret")  # this computer may have no lab
     return logins
 

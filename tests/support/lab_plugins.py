@@ -12,7 +12,7 @@ from common.poll import poll
 from environments.roles import Role
 from lab.edge.imap import ImapServer
 from lab.paths import Paths
-from provisioning.actions.site import NAMESPACE, site_pods
+from provisioning.actions.site import NAMESPACE, create_private_route, site_pods
 from provisioning.clients.pods import execute
 from provisioning.clients.public import PublicHost
 from provisioning.clients.wordpress import WordPressClient
@@ -53,7 +53,8 @@ class LabSite(SiteWithPlugins):
         return PublicHost.of(self.session.environment.public_side).session()
 
     def log_in(self, browser: requests.Session) -> WordPressClient:
-        site, client = self.session.environment.wordpress, WordPressClient(self.vip_url, session=browser)
+        site = self.session.environment.wordpress
+        client = WordPressClient(self.vip_url, session=browser, route=create_private_route(self.session.shell))
         client.log_in(site.admin_user, site.admin_password.reveal())
         return client
 

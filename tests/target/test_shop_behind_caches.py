@@ -71,8 +71,7 @@ def test_without_the_file_server_only_the_reader_gets_a_stored_page(site):
     for count, shopper in shoppers.items():
         shopper.request("POST", shop.add, data={**shop.form, "quantity": count})
         assert check_own_pages(shopper, shop, count, is_editor=False) == []
-    editor, reader = connect_reader(environment), connect_reader(environment)
-    editor.log_in(environment.wordpress.admin_user, environment.wordpress.admin_password.reveal())
+    editor, reader = site.log_in(requests.Session()), connect_reader(environment)
     reader.session.cookies.set("sbjs_session", "pgs%3D1")  # WooCommerce's order attribution gives it to everybody
     assert [await_stored(one, "/") for one in caches.connect().values()] == [[], []]
     visits = {

@@ -21,6 +21,7 @@ from environments.load import parse_environment
 from environments.model import Environment
 from environments.roles import Role
 from provisioning.action import BuildFailed
+from provisioning.actions.site import create_private_route
 from provisioning.backup.rebuild import open_repository
 from provisioning.backup.restore import list_backups
 from provisioning.bringup import create_actions
@@ -115,7 +116,8 @@ class Content:
 
 def log_in_as_editor(environment: Environment) -> WordPressClient:
     """Return a client that is logged in as the administrator."""
-    site = WordPressClient(f"http://{environment.wordpress.vip}", "")
+    route = create_private_route(Session(*identify_target(environment)).shell)
+    site = WordPressClient(f"http://{environment.wordpress.vip}", route=route)
     site.log_in(environment.wordpress.admin_user, environment.wordpress.admin_password.reveal())
     return site
 

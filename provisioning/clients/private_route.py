@@ -1,0 +1,112 @@
+"""Encrypted ways to a site that speaks plain HTTP, for requests that contain a password."""
+
+import os
+import select
+import socket
+import subprocess
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from http.client import HTTPException
+from tempfile import TemporaryFile
+from typing import Any, Protocol
+from urllib.parse import urlsplit
+
+import requests
+from pydantic import BaseModel
+from requests.adapters import HTTPAdapter
+from urllib3.connection import HTTPConnection
+from urllib3.exceptions import HTTPError
+
+CONNECT_TIMEOUT_S = 15
+# Runs on a worker: connects to a replica there, prints one line break, and then passes bytes both ways. A replica that
+# lacks its files or its database comes a second late, so that one of another worker is preferred.
+RELAY = """
+for pod in $(crictl pods -q --state ready {labels}); do
+  address=$(crictl inspectp -o go-template --template '{{{{.status.network.ip}}}}' "$pod")
+  curl -sf --noproxy '*' --max-time 3 -o /dev/null -H 'Host: {host}' "http://$address/wp-login.php" || sleep 1
+  exec 3<>"/dev/tcp/$address/80" || continue
+  echo
+  exec 4<&0
+  cat <&4 >&3 2>/dev/null &
+  exec cat <&3
+done
+echo 'no replica accepts connections' >&2
+"""
+
+
+class NoRoute(requests.ConnectionError):
+    """No encrypted connection to the site could be opened; the message says why."""
+
+
+def explain_failure(error: requests.RequestException) -> str:
+    """A short cause: the messages of requests describe its own objects."""
+    return str(error) if isinstance(error, NoRoute) else type(error).__name__
+
+
+class Route(Protocol):
+    """A way to the site's web server on which no part of a network sees the bytes."""
+
+    def connect(self) -> AbstractContextManager[socket.socket]:
+        """A connection for one request; raises NoRoute."""
+
+
+class SshRoute(BaseModel, frozen=True, extra="forbid"):
+    """Through SSH to a replica on that same machine. `commands` run RELAY, by the names of their machines.
+
+    All are started, and the first that connects is used: a drill may have cut off any worker, and the Kubernetes API.
+    """
+
+    commands: Mapping[str, tuple[str, ...]]
+
+    @contextmanager
+    def connect(self) -> Iterator[socket.socket]:
+        """As in `Route`."""
+        with ExitStack() as stack:
+            waiting, errors = [], {}
+            for name, command in self.commands.items():
+                ours, theirs = map(stack.enter_context, socket.socketpair())
+                errors[name] = stack.enter_context(TemporaryFile("w+", errors="replace"))
+                with theirs:
+                    os.set_blocking(end := theirs.fileno(), True)  # gevent's sockets do not block
+                    process = stack.enter_context(subprocess.Popen(command, stdin=end, stdout=end, stderr=errors[name]))
+                stack.callback(process.kill)
+                waiting.append(ours)
+            deadline_s = time.monotonic() + CONNECT_TIMEOUT_S
+            while waiting and (ready := select.select(waiting, [], [], max(0, deadline_s - time.monotonic()))[0]):
+                if ready[0].recv(1) == b"\n":
+                    yield ready[0]
+                    return
+                waiting.remove(ready[0])
+            causes = []
+            for name, file in errors.items():
+                file.seek(0)
+                causes.append(f"{name}: {' '.join(file.read().split())[-200:] or 'no response'}")
+        raise NoRoute(f"no replica can be reached through SSH ({'; '.join(causes)})")
+
+
+class RouteAdapter(HTTPAdapter):
+    """Sends each request of a session over a new connection of a route, whatever address its URL has."""
+
+    def __init__(self, route: Route) -> None:
+        super().__init__()
+        self._route = route
+
+    def send(self, request: requests.PreparedRequest, *_: Any, **options: Any) -> requests.Response:  # type: ignore[override]
+        """As in requests; the response is read whole."""
+        url = urlsplit(str(request.url))
+        connection = HTTPConnection(str(url.hostname), url.port, timeout=options["timeout"])
+        connection.auto_open = False
+        try:
+            with self._route.connect() as connection.sock:
+                headers = dict(request.headers)
+                connection.request(str(request.method), request.path_url, request.body, headers, preload_content=False)
+                response = self.build_response(request, connection.getresponse())
+                _content = response.content
+        except requests.RequestException:
+            raise
+        except TimeoutError as error:
+            raise requests.Timeout(error, request=request) from error
+        except (OSError, HTTPException, HTTPError) as error:
+            raise requests.ConnectionError(error, request=request) from error
+        return response
