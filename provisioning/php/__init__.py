@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from environments.model import Environment
+from environments.roles import Role
 
 SOURCES = Path(__file__).parent
 FOLDER = "/etc/haproof"  # in the replicas
@@ -55,6 +56,7 @@ def create_settings(environment: Environment) -> dict[str, Any]:
         "vip": str(site.vip),
         "hosts": [edge.public_host, *edge.former_hosts] if edge else [],
         "open_paths": OPEN_PATHS,  # also while Access protects them: an owner may open them at Cloudflare
+        "has_one_sql_node": len(environment.with_role(Role.NDB_SQL)) == 1,
         "internet_access": site.internet_access,
         "mail": mail.model_dump(include={"host", "port", "security", "user", "sender"}) if mail else None,
     }

@@ -56,6 +56,7 @@ OMITTED_ACTIONS = frozenset(
         "public forms opened",
         "backups declared",
         "machine backups declared",
+        "site backed up",
     }
 )
 # Actions that wait for such parts: here they never have anything to do.
