@@ -21,6 +21,7 @@ MOUNT_DISKS = "/usr/local/sbin/haproof-disks"  # the script that mounts data dis
 # udev's name of a disk, without the disk's key (60-persistent-storage.rules); the same on Proxmox VE 8 and 9.
 DISK_DEVICE = "/dev/disk/by-id/scsi-0QEMU_QEMU_HARDDISK_drive-"
 PATIENCE_S = 2  # how long the page cache waits for a replica if it has an old page, or can try another replica
+WITHOUT_RESTART = "# A build applies the following settings without a restart."  # in no digest
 TEMPLATES = Environment(
     loader=FileSystemLoader(Path(__file__).parent / "templates"),
     undefined=StrictUndefined,
@@ -35,7 +36,7 @@ def render(template: str, **values: object) -> str:
 
 def digest(text: str) -> str:
     """The digest of a configuration; it shows whether a program runs with the current one."""
-    return hashlib.sha256(text.encode()).hexdigest()
+    return hashlib.sha256(text.partition(WITHOUT_RESTART)[0].encode()).hexdigest()
 
 
 def member(job: NdbJob, machine: str) -> NdbMember:
