@@ -1,11 +1,12 @@
 """Reads Apache's configuration into directives and sections."""
 
 import re
+import string
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 # As in ap_getword_conf: a quotation mark counts only at the start of a word, and a pattern keeps its backslashes.
-WORD = re.compile(r""""((?:\\.|[^"\\])*)"?|'((?:\\.|[^'\\])*)'?|((?:\\ |\S)+)""")
+WORD = re.compile(r""""((?:\\.|[^"\\])*)"?|'((?:\\.|[^'\\])*)'?|((?:\\ |\S)+)""", re.ASCII)
 
 
 class SectionError(Exception):
@@ -65,5 +66,5 @@ def _join_lines(lines: list[str]) -> Iterator[tuple[list[int], str]]:
     for number, line in enumerate(lines):
         text += line.removesuffix("\\")
         if not line.endswith("\\") or number == len(lines) - 1:
-            yield [*range(start, number + 1)], text.strip()
+            yield [*range(start, number + 1)], text.strip(string.whitespace)
             start, text = number + 1, ""

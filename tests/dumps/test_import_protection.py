@@ -120,6 +120,7 @@ REFUSED = {
     "a script that is not copied": {ROOT: f"RewriteRule ^{FOLDER}/(.*) dl-file.php?file=$1 [L]"},
     "line 1: Deny from all: it would apply to the whole new site": {ROOT: "Deny from all"},
     "line 1: SecRule REQUEST_URI members deny: haproof does not know": {ROOT: "SecRule REQUEST_URI members deny"},
+    "line 1: Deny": {INNER: "Deny\xa0from all"},
     'line 1: <If "-R': {ROOT: f"<If \"-R '10.0.0.0/8'\">\n<Files a>\n{DENY_24}</Files>\n</If>"},
     "whose code visitors could download": {ROOT: "AddType application/x-httpd-php .html"},
     "a jump, that would change": {ROOT: f"RewriteRule a - [S=1]\nRewriteRule .* - [E=A:b]\n{GUARD}"},
