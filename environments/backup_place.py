@@ -8,14 +8,16 @@ from ipaddress import ip_address
 from environments.model import Environment
 
 GUIDE = "docs/backups.md"
+REPOSITORY_LINE, PASSWORD_LINE = 'repository = "s3:https://HOST/BUCKET"', 'password = "env:HAPROOF_BACKUP_PASSWORD"'
 NO_CHOICE = f"""\
-the file has no [backup], and does not say that the site goes without.
+the file has neither [backup] nor the choice to go without.
 Add these lines, and build ({GUIDE}):
     [backup]
-    repository = "s3:https://HOST/BUCKET"    # restic's, on another device
-    password = "env:HAPROOF_BACKUP_PASSWORD"
+    {REPOSITORY_LINE}    # restic's, on another device
+    {PASSWORD_LINE}
 To go without backups, add "backup" to this list at the top of the file:
     without = ["backup"]"""
+A_HOST = "a host of the site's machines"
 SERVICES = ("b2:", "azure:", "gs:", "swift:")  # restic's names of storage services; their addresses have no host
 SERVER = re.compile(r"(?:(?:rest|s3):https?://|s3:(?://)?|sftp:(?://)?)(?:[^/]*@)?(?:\[([^]]+)\]|([\w.-]+)(?![\w.+-]))")
 
@@ -38,7 +40,7 @@ def list_own_devices(environment: Environment) -> Mapping[str, str]:
     hosts = (*hypervisor.host_names, *(str(url.host).strip("[]") for url in urls if url))
     virtual = (*environment.virtual_addresses.values(), environment.wordpress.vip, environment.service_address)
     return {
-        **dict.fromkeys(map(str.lower, hosts), "a host of the site's machines"),
+        **dict.fromkeys(map(str.lower, hosts), A_HOST),
         **dict.fromkeys(map(str, virtual), "a virtual address of the site"),
         **{
             str(name): f"the site's machine {machine.name}"

@@ -40,6 +40,7 @@ from provisioning.actions.updates import SitePatched
 from provisioning.actions.upgrade import KubernetesUpgraded
 from provisioning.backup.declared import BackupsDeclared, BackupsStopped
 from provisioning.backup.machines import MachineBackupsDeclared
+from provisioning.backup.precaution import EditsBackedUp, Precaution
 from provisioning.backup.rebuild import LocalTablesListed, RestoreBegun, RestoreRecord, SiteRestored, SiteSource
 from provisioning.clients.cloudflare import Account
 from provisioning.clients.kubernetes import Cluster
@@ -127,6 +128,7 @@ def create_actions(
         NameServersApplied(survey),
         *((RestoreBegun(restore),) if restore else ()),
         prepared,
+        EditsBackedUp(survey),
         ndb,
         DatabaseDeclared(database, survey.running),
         ControlPlaneInitialised(kubeadm),
@@ -172,7 +174,7 @@ def create_actions(
         AccountsTidied(database, survey.running, lambda: survey.recorded("account")),
         SiteInstalled(cluster, database, find_site_evidence=survey.find_site_evidence),
         SiteSettings(environment, database, cluster.exists, survey.recorded),
-        SitePatched(cluster),
+        SitePatched(cluster, Precaution(survey)),
         SiteFinished(survey),
         *((AccessDeclared(account, state), FormsOpened(account), TunnelDeclared(account)) if account else ()),
         *(() if environment.page_cache else (CachesRemoved(survey, cluster),)),

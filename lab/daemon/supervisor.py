@@ -180,7 +180,7 @@ class Supervisor:
         registry.write_text(json.dumps(config))  # the registry reads YAML, which includes JSON
         with (
             _listen(MIRROR_PORT) as mirror_socket,
-            _listen(backups.PORT) as backups_socket,
+            _listen(backups.PORT, "0.0.0.0") as backups_socket,  # in the lab's Internet, and on the host itself
             _listen(wordpress_org.PORT, wordpress_org.ADDRESS) as releases_socket,
             _listen(smtp.PORT, edge.ADDRESS) as smtp_socket,
             ExitStack() as cleanup,

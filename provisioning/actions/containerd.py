@@ -9,6 +9,7 @@ from provisioning.action import Interruption
 from provisioning.actions.drain import has_one_worker
 from provisioning.actions.rolling import APT, Rollout, restart_order
 from provisioning.actions.upgrade import UPDATE, mark_while
+from provisioning.backup.precaution import Precaution
 from provisioning.nodes.packages import CONTAINERD_PACKAGE
 from provisioning.target.releases import CONTAINERD, read_containerd
 
@@ -46,18 +47,19 @@ class ContainerdUpgraded:
         ]
 
     def pending(self) -> Sequence[str]:
-        """A line for each node."""
+        """The backup, and a line for each node."""
         lines = []
         for machine in self._list_behind():
             line = f"drain {machine.name}, and upgrade its containerd to {self._wanted}"
             is_outage = machine.role is Role.WORKER and has_one_worker(self.rollout.survey.environment)
             lines.append(Interruption(line, "no site while the only worker is drained") if is_outage else line)
-        return lines
+        return Precaution(self.rollout.survey).plan(lines)
 
     def apply(self) -> None:
         """Raises ActionFailed; the next build goes on with the node that failed."""
         rollout, install = self.rollout, f"{APT} install '{CONTAINERD_PACKAGE}={self._wanted}.*'"
         rollout.recover()
+        Precaution(rollout.survey).back_up()
         for machine in self._list_behind():
             rollout.run(machine, f"{UPDATE}\n{install} --download-only")  # no drain for a version that the source lacks
             with rollout.watch.during("containerd upgrade", machine):

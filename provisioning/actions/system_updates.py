@@ -10,6 +10,7 @@ from functools import cached_property
 from environments.model import Machine
 from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import APT, COMMAND_TIMEOUT_S, Rollout, restart_order
+from provisioning.backup.precaution import Precaution
 
 LOG = logging.getLogger(__name__)
 # Debian's unattended-upgrades creates this file for a new kernel. A restart deletes it.
@@ -68,14 +69,15 @@ class MachinesUpdated:
         return {machine: need for machine, need in needs if need}
 
     def pending(self) -> Sequence[str]:
-        """A line for each machine, with its packages and what visitors notice."""
-        return [
-            format_restart(self.rollout.survey.environment, machine, [need]) for machine, need in self._needs.items()
-        ]
+        """The backup, and a line for each machine, with its packages and what visitors notice."""
+        survey = self.rollout.survey
+        lines = [format_restart(survey.environment, machine, [need]) for machine, need in self._needs.items()]
+        return Precaution(survey).plan(lines)
 
     def apply(self) -> None:
         """Raises ActionFailed at the first machine that is not back in time."""
         self.rollout.recover()
+        Precaution(self.rollout.survey).back_up()
         for machine in self._needs:
             self.rollout.run(machine, INSTALL)
             self.rollout.restart(machine)

@@ -13,6 +13,7 @@ from kubernetes.client.exceptions import ApiException
 from common.poll import DeadlineExceeded
 from provisioning.action import ActionFailed, Interruption
 from provisioning.actions.site import NAMESPACE, site_pods
+from provisioning.backup.precaution import Precaution
 from provisioning.clients.kubernetes import UNAVAILABLE, Cluster
 from provisioning.clients.pods import execute
 from provisioning.php import SOURCES, read_code
@@ -87,24 +88,27 @@ class SitePatched:
     """Installs the latest release of the site's branch with WordPress's own updater; needs Internet access."""
 
     cluster: Cluster
+    precaution: Precaution
     name: str = "WordPress patched"
 
     def pending(self) -> Sequence[str]:
-        """One line if a release is pending. None if the site cannot say: other actions and scenarios report that."""
+        """The backup, and the release that is pending. None if the site cannot say: other actions report that."""
         if not self.cluster.environment.wordpress.internet_access or not self.cluster.exists():
             return []
         try:
             releases = read_releases(self.cluster)
         except ActionFailed:
             return []
-        return [
+        lines = [
             Interruption(f"update WordPress from {releases.installed} to {version}", "a maintenance page shows", 30)
             for version in releases.pending[-1:]
         ]
+        return self.precaution.plan(lines)
 
     def apply(self) -> None:
         """Raises ActionFailed with WordPress's reason."""
         for version in read_releases(self.cluster).pending[-1:]:
+            self.precaution.back_up()
             if reason := _run_php(self.cluster, version, timeout_s=INSTALL_TIMEOUT_S):
                 raise ActionFailed(
                     f"cannot update WordPress to {version}; install it in the dashboard below Updates", output=reason

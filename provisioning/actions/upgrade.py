@@ -11,7 +11,7 @@ from environments.roles import Role
 from provisioning.action import Action, ActionFailed, Interruption
 from provisioning.actions.drain import has_one_worker, require_drainable
 from provisioning.actions.rolling import APT, Rollout
-from provisioning.backup.declared import back_up_now
+from provisioning.backup.precaution import Precaution
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.target.releases import CONTROL_PLANE, KUBELET, list_behind, list_minors
 from provisioning.target.survey import UPGRADING
@@ -73,13 +73,11 @@ class KubernetesUpgraded:
             return []
         oldest = list_minors(self.rollout.survey.contents)[0]
         upgrade = f"finish the upgrade to {wanted}" if oldest == wanted else f"upgrade Kubernetes {oldest} to {wanted}"
-        if not environment.backup:
-            upgrade += " without a backup, as the file has no [backup]"
         effect = "each replica of the site moves"
         if has_one_worker(environment):
             effect = "no site while the only worker is drained"
         effect += ", and there is no way back"
-        return [Interruption(upgrade, effect), *(["back up the site"] if environment.backup else []), *steps]
+        return [Interruption(upgrade, effect), *Precaution(self.rollout.survey).plan(steps)]
 
     def apply(self) -> None:
         """Raises ActionFailed; the next build goes on with the step that failed."""
@@ -87,8 +85,7 @@ class KubernetesUpgraded:
         rollout.recover()
         for machine in self._list_behind(KUBELET):  # now, while there is still a way back
             require_drainable(rollout.cluster, machine.name)
-        if environment.backup:
-            back_up_now(environment, environment.backup, rollout.survey.shell)
+        Precaution(rollout.survey).back_up()
         release = self._choose_release()
         for machine in self._list_behind(CONTROL_PLANE):
             self._upgrade_control_plane(machine, release)

@@ -1,12 +1,14 @@
 """The action that lets the file server back up the site periodically."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
+from provisioning.actions.sql_node import Database
+from provisioning.backup.account import declare_account, list_account_changes
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time
 from provisioning.backup.rebuild import RESTORE_TIMEOUT_S
 from provisioning.backup.restore import LATE_MAX, PERIODS
@@ -33,6 +35,49 @@ def back_up_now(environment: Environment, backup: Backup, shell: Shell, unless: 
     except ActionFailed as error:
         error.output = hide_secrets(error.output, backup)
         raise
+
+
+def install_backups(
+    environment: Environment, backup: Backup, shell: Shell, files: Mapping[str, str], nodes: Sequence[Machine]
+) -> bool:
+    """Create the account on the SQL `nodes`, write `files`, and create the repository; raises ActionFailed.
+
+    Returns whether a file has changed: then no backup was made with these settings yet.
+    """
+    machine = environment.with_role(Role.NFS)[0]
+    for node in nodes:
+        declare_account(Database(environment, shell, node))
+    different = find_different_files(shell, machine, files)
+    if RESTIC in different:  # DONE may come from a backup to another repository
+        shell.check(machine, f"rm -f {DONE}")
+    write_files(shell, machine, files)
+    _create_repository(backup, shell, machine)
+    shell.check(machine, "systemctl daemon-reload")
+    return bool(different)
+
+
+def _create_repository(backup: Backup, shell: Shell, machine: Machine) -> None:
+    """Create the repository only if its server says that there is none; raises ActionFailed.
+
+    After another error, `restic init` can replace the key of a repository that exists.
+    """
+
+    def run_restic(arguments: str) -> CommandResult:
+        script = limit_time(f"{RESTIC} {arguments} > /dev/null", RESPONSE_TIMEOUT_S)
+        return shell.run(machine, script, timeout_s=RESPONSE_TIMEOUT_S + 30)
+
+    # Without a lock: another target may be deleting old backups, or a power cut has left the lock of that.
+    result = run_restic("cat config --no-lock")
+    if result.exit_code and find_cause(result.stderr) is Cause.ABSENT:
+        shell.check(machine, f"rm -f {DONE}")
+        result = run_restic("init")
+    if result.exit_code:
+        raise ActionFailed(explain_restic_error(backup, result.stderr), machine=machine.name)
+
+
+def _list_ready_nodes(environment: Environment, shell: Shell, running: Collection[Machine]) -> list[Database]:
+    """An earlier action of a build starts the others."""
+    return [node for node in Database(environment, shell).nodes if node.machine in running and node.ready()]
 
 
 @dataclass(frozen=True)
@@ -62,8 +107,9 @@ class BackupsDeclared:
 
     def pending(self) -> Sequence[str]:
         """A line for each difference."""
-        if self.machine not in self.running_machines():
+        if self.machine not in (running := self.running_machines()):
             return ["back up the site"]
+        nodes = _list_ready_nodes(self.environment, self.shell, running)
         different = find_different_files(self.shell, self.machine, create_backup_files(self.environment, self.backup))
         enabled = self.shell.run(
             self.machine, f"systemctl is-active -q {UNIT}.timer && systemctl is-enabled -q {UNIT}.timer"
@@ -71,39 +117,19 @@ class BackupsDeclared:
         recent = self.shell.run(self.machine, self._is_recent)
         late = f"make a backup: none has succeeded in the last {self._age_max // timedelta(hours=1)} h"
         return [
+            *(line for node in nodes for line, _ in list_account_changes(node)),
             *(f"write {path} on {self.machine.name}" for path in different),
             *([] if enabled.exit_code == 0 else [f"back up the site {self.backup.every}"]),
             *([] if recent.exit_code == 0 else [late]),
         ]
 
     def apply(self) -> None:
-        """Write the files, create the repository if there is none, and start the timer; raises ActionFailed."""
-        shell, machine = self.shell, self.machine
-        files = create_backup_files(self.environment, self.backup)
-        # DONE may come from a backup to another repository. Without it, this repository gets its first backup below.
-        if RESTIC in find_different_files(shell, machine, files):
-            shell.check(machine, f"rm -f {DONE}")
-        write_files(shell, machine, files)
-        self._create_repository()
-        shell.check(machine, f"systemctl daemon-reload && systemctl enable -q --now {UNIT}.timer")
-        back_up_now(self.environment, self.backup, shell, unless=self._is_recent)
-
-    def _create_repository(self) -> None:
-        """Create the repository only if its server says that there is none; raises ActionFailed.
-
-        After another error, `restic init` can replace the key of a repository that exists.
-        """
-        # Without a lock: another target may be deleting old backups, or a power cut has left the lock of that.
-        result = self._run_restic("cat config --no-lock")
-        if result.exit_code and find_cause(result.stderr) is Cause.ABSENT:
-            self.shell.check(self.machine, f"rm -f {DONE}")
-            result = self._run_restic("init")
-        if result.exit_code:
-            raise ActionFailed(explain_restic_error(self.backup, result.stderr), machine=self.machine.name)
-
-    def _run_restic(self, arguments: str) -> CommandResult:
-        script = limit_time(f"{RESTIC} {arguments} > /dev/null", RESPONSE_TIMEOUT_S)
-        return self.shell.run(self.machine, script, timeout_s=RESPONSE_TIMEOUT_S + 30)
+        """Install the backups, and start the timer; raises ActionFailed."""
+        environment, shell = self.environment, self.shell
+        files = create_backup_files(environment, self.backup)
+        is_new = install_backups(environment, self.backup, shell, files, environment.with_role(Role.NDB_SQL))
+        shell.check(self.machine, f"systemctl enable -q --now {UNIT}.timer")
+        back_up_now(environment, self.backup, shell, unless="false" if is_new else self._is_recent)
 
 
 @dataclass(frozen=True)
@@ -123,7 +149,9 @@ class BackupsStopped:
         return ["stop the backups of the site; those that exist are kept"]
 
     def apply(self) -> None:
-        """Disable the timer, and delete the settings; raises ActionFailed."""
+        """Drop the account, disable the timer, and delete the settings; raises ActionFailed."""
+        for node in _list_ready_nodes(self.environment, self.shell, self.running_machines()):
+            declare_account(node)
         machine = self.environment.with_role(Role.NFS)[0]
         # A restore leaves FOLDER without a timer if the build was interrupted afterwards.
         disable = f"systemctl disable -q --now {UNIT}.timer || ! test -e /etc/systemd/system/{UNIT}.timer"

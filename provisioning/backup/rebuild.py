@@ -5,9 +5,10 @@ import re
 import shlex
 import shutil
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Protocol
@@ -19,6 +20,7 @@ from provisioning.action import ActionFailed, Remark
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database, quote_sql
 from provisioning.backup.content import CONTENT
 from provisioning.backup.existing import ExistingSite, read_existing_site
+from provisioning.backup.objects import ObjectImport, SqlServer, create_dump_filter, create_list_script
 from provisioning.backup.restore import Run, Snapshot, list_backups, measure_backup, restore_files
 from provisioning.backup.settings import (
     DUMP,
@@ -39,6 +41,13 @@ NEWEST = "newest"
 LIST_TIMEOUT_S, RESTORE_TIMEOUT_S = 300, 24 * 3600
 # A folder in the exported directory: on the same file system, restored files can be moved instead of copied.
 STAGING = ".haproof-restored"
+# With its default `sql_mode`, MySQL changes no table that has a default date of zeros, as WordPress's have.
+# Without transactions, NDB executes an INSERT of many rows in parts; else it could exceed the limit of its operation
+# records (MySQL manual, “ndb_use_transactions”).
+IMPORT_COMMAND = (
+    f"{MYSQL_COMMAND} --default-character-set=utf8mb4 --max-allowed-packet=1G --comments "
+    """--init-command="SET SESSION ndb_use_transactions = OFF, sql_mode = ''\""""
+)
 
 
 class SiteSource(Protocol):
@@ -136,7 +145,8 @@ def open_repository(backup: Backup) -> Iterator[Run]:
 def choose_backup(environment: Environment, choice: str) -> BackupSource:
     """The backup with the id `choice`, or the newest one if all are of one target.
 
-    Raises ActionFailed, also if the repository has backups of several targets: each may be another site.
+    Raises ActionFailed, also if the repository has backups of several targets: each may be another site. It does the
+    same if the newest one is incomplete: only the owner knows whether an older, complete one is better.
     """
     backup = environment.backup
     if backup is None:
@@ -144,11 +154,12 @@ def choose_backup(environment: Environment, choice: str) -> BackupSource:
             "a restore reads the backups that [backup] declares, and the environment file has no [backup]"
         )
     with open_repository(backup) as run:
-        snapshots = list_backups(run, backup, "restic")
+        snapshots = list_backups(run, backup, "restic", incomplete=True)
     # `snapshots` begins with the newest. Reversed, the newest one of each target is the last, and stays in the dict.
     newest = {snapshot.identity: snapshot for snapshot in reversed(snapshots)}
     listed = "".join(
         f"\n  {snapshot.id}: {snapshot} of the target {identity}, with {snapshot.export}"
+        + (f"; it lacks {snapshot.lacks}" if snapshot.lacks else "")
         for identity, snapshot in newest.items()
     )
     if not snapshots:
@@ -158,12 +169,31 @@ def choose_backup(environment: Environment, choice: str) -> BackupSource:
         chosen = next((snapshot for snapshot in snapshots if choice.startswith(snapshot.id)), None)
         if chosen is None:
             raise ActionFailed(f"{backup.repository} has no backup {choice}; the newest of each target:{listed}")
-        return BackupSource(backup, chosen)
+        remarks = [f"this backup lacks {chosen.lacks}"] if chosen.lacks else []
+        if (last := newest[chosen.identity]) != chosen:
+            remarks.append(f"what the site got later is not restored; the newest one is {last} ({last.id})")
+        return BackupSource(backup, chosen, tuple(remarks))
     if len(newest) > 1:
         raise ActionFailed(
             f"{backup.repository} has backups of {len(newest)} targets; choose one for `haproof restore ID`:{listed}"
         )
+    if snapshots[0].lacks:
+        raise ActionFailed(_offer_backups(snapshots))
     return BackupSource(backup, snapshots[0])
+
+
+def _offer_backups(snapshots: Sequence[Snapshot]) -> str:
+    """The newest backup of each kind, back to a complete one."""
+    offers: dict[str, str] = {}
+    for snapshot in snapshots:
+        hours = (snapshots[0].time - snapshot.time) / timedelta(hours=1)
+        older = f"all that the site got in the {hours:.0f} h after it" if offers else ""
+        lacks = ", and ".join(filter(None, (snapshot.lacks, older)))
+        state = "" if snapshot.lacks else " is complete, but"
+        offers.setdefault(snapshot.lacks, f"\n  {snapshot.id}: {snapshot}{state}\n    lacks {lacks}")
+        if not snapshot.lacks:
+            break
+    return f"the newest backup is incomplete; choose one for `haproof restore ID`:{''.join(offers.values())}"
 
 
 @dataclass(frozen=True)
@@ -242,7 +272,8 @@ class SiteRestored:
         """Restore both; raises ActionFailed, also for tables that no restore has made, or counts unlike the plan."""
         record, source, survey = self.record, self.record.source, self.record.survey
         shell, server, export = survey.shell, record.server, survey.environment.nfs.export
-        self.database.await_ready()
+        for node in self.database.nodes:
+            node.await_ready()
         if not record.has("replacing"):
             self._require_no_tables()
             if survey.environment.nfs.server:  # it was not mounted yet when the restore began
@@ -255,28 +286,55 @@ class SiteRestored:
             require_room(shell, server, source.inventory.size_bytes)
         files = source.copy_files(shell, server, folder)
         shell.check(server, create_file_job(create_move_script(files, export)), timeout_s=RESTORE_TIMEOUT_S)
-        shell.pipe(
-            source.create_dump_command(shell, server, folder),
-            self.database.machine,
-            create_exclusive_script(create_import_script(self.database)),
-            timeout_s=RESTORE_TIMEOUT_S,
-        )
+        if isinstance(source, BackupSource):
+            self._import_backup(folder)
+        else:
+            self._import_dump(self.database, folder, create_import_script(self.database))
         if isinstance(source, ExistingSite) and source.inventory:
             source.inventory.check_files(shell, server, f"{export}/{CONTENT}")
             source.inventory.check_rows(self.database)
         shell.check(server, create_file_job(f"rm -rf {folder}"))
         record.write("restored")
 
+    def _import_dump(self, node: Database, folder: str, script: str) -> None:
+        command = self.record.source.create_dump_command(node.shell, self.record.server, folder)
+        node.shell.pipe(command, node.machine, create_exclusive_script(script), timeout_s=RESTORE_TIMEOUT_S)
+
+    def _import_backup(self, folder: str) -> None:
+        """The node that has the site's address gets what the site has seen last, and each other one that of a node."""
+        shell, server, database = self.database.shell, self.record.server, self.database
+        has_address = f"ip -o address show to {database.address}"
+        nodes = sorted(database.nodes, key=lambda node: not shell.check(node.machine, has_address).strip())
+        for node in nodes[1:]:  # NDB drops no schema on a node that has tables of its own, from an interrupted restore
+            node.query(f"DROP DATABASE IF EXISTS `{database.site.database}`")
+        self._import_dump(nodes[0], folder, create_import_script(nodes[0], converts=False))
+
+        def connect(node: Database) -> SqlServer:
+            def load(path: str, script: str) -> None:
+                command = shell.command(server, on_files(f"cat {shlex.quote(path)}"))
+                shell.pipe(command, node.machine, create_exclusive_script(script), timeout_s=RESTORE_TIMEOUT_S)
+
+            return SqlServer(node.machine.name, IMPORT_COMMAND, node.query, load)
+
+        engine = database.environment.ndb.default_storage_engine
+        objects = ObjectImport([*map(connect, nodes)], database.site.database, engine, database.account)
+        objects.run(shell.check(server, on_files(create_list_script(folder))))
+        kept = objects.list_shared_names()
+        for node in nodes:
+            script = create_exclusive_script(create_conversion_script(node, kept))
+            shell.check(node.machine, script, timeout_s=RESTORE_TIMEOUT_S)
+
     def _require_no_tables(self) -> None:
         schema = self.database.site.database
-        tables = self.database.query(
-            f"SELECT table_name FROM information_schema.tables WHERE table_schema = {quote_sql(schema)} LIMIT 1"
-        )
-        if tables:
-            raise ActionFailed(
-                f"the schema {schema} has the table {tables[0][0]}, and nothing is restored over it",
-                machine=self.database.machine.name,
+        for node in self.database.nodes:
+            tables = node.query(
+                f"SELECT table_name FROM information_schema.tables WHERE table_schema = {quote_sql(schema)} LIMIT 1"
             )
+            if tables:
+                raise ActionFailed(
+                    f"the schema {schema} has the table {tables[0][0]}, and nothing is restored over it",
+                    machine=node.machine.name,
+                )
 
 
 @dataclass(frozen=True)
@@ -288,12 +346,14 @@ class LocalTablesListed:
     name: str = "restored tables"
 
     def pending(self) -> Sequence[str]:
-        """One line if there are such tables; none before the restore."""
-        machine, running = self.database.machine, self.record.survey.running
-        if not self.record.has("restored") or machine not in running() or not self.database.ready():
-            return []
-        tables = ", ".join(row[0] for row in self.database.query(select_unconverted("table_name", self.database)))
-        return [f"keep {tables} on {machine.name} only: NDB cannot have them, see docs/backups.md"] if tables else []
+        """A line for each node with such tables; none before the restore."""
+        lines = []
+        for node in self.database.nodes if self.record.has("restored") else ():
+            is_ready = node.machine in self.record.survey.running() and node.ready()
+            if is_ready and (rows := node.query(select_unconverted("table_name", node))):
+                tables = ", ".join(row[0] for row in rows)
+                lines.append(f"keep {tables} on {node.machine.name} only: NDB cannot have them, see docs/backups.md")
+        return lines
 
     def apply(self) -> None:
         """Do nothing: the restore has kept them."""
@@ -308,28 +368,27 @@ def select_unconverted(column: str, database: Database) -> str:
     )
 
 
-def create_import_script(database: Database) -> str:
-    """The script that replaces the site's schema by the dump in its standard input, with tables of the declared engine.
-
-    Tables that were not in NDB are converted after the import. MySQL leaves a table as it is if the engine cannot have
-    it, such as one with a FULLTEXT index in NDB.
-
-    Without transactions, NDB executes an INSERT of many rows in parts; else it could exceed the limit of its operation
-    records (MySQL manual, “ndb_use_transactions”).
-    """
+def create_import_script(database: Database, *, converts: bool = True) -> str:
+    """The script that replaces the site's schema by the dump in its standard input, and `converts` its tables."""
     schema, engine = database.site.database, database.environment.ndb.default_storage_engine
     statements = f"DROP DATABASE IF EXISTS `{schema}`; {database.create_statement}"
-    conversions = select_unconverted(f"CONCAT('ALTER TABLE `', table_name, '` ENGINE={engine};')", database)
-    # With its default `sql_mode`, MySQL changes no table that has a default date of zeros, as WordPress's have.
-    mysql = (
-        f"{MYSQL_COMMAND} --default-character-set=utf8mb4 --max-allowed-packet=1G "
-        f"""--init-command="SET SESSION ndb_use_transactions = OFF, sql_mode = ''" --database={shlex.quote(schema)}"""
-    )
     return (
         f"{MYSQL_COMMAND} --execute={shlex.quote(statements)} && "
-        f"LC_ALL=C sed '/^) ENGINE=/s/ENGINE=ndbcluster/ENGINE={engine}/' | {mysql} && "
-        f"{{ {MYSQL_COMMAND} --execute={shlex.quote(conversions)} | {mysql} --force; true; }}"
-    )
+        f"{create_dump_filter(engine, database.account)} | {IMPORT_COMMAND} --database={shlex.quote(schema)}"
+    ) + (f" && {create_conversion_script(database)}" if converts else "")
+
+
+def create_conversion_script(database: Database, kept: Collection[str] = ()) -> str:
+    """The script that gives the declared engine to the site's tables on an SQL node, apart from those in `kept`.
+
+    MySQL leaves a table as it is if the engine cannot have it, such as one with a FULLTEXT index in NDB.
+    """
+    schema, engine = database.site.database, database.environment.ndb.default_storage_engine
+    statement = f"CONCAT('ALTER TABLE `', REPLACE(table_name, '`', '``'), '` ENGINE={engine};')"
+    conversions = select_unconverted(statement, database)
+    conversions += f" AND table_name NOT IN ({', '.join(map(quote_sql, kept))})" if kept else ""
+    mysql = f"{IMPORT_COMMAND} --database={shlex.quote(schema)}"
+    return f"{{ {mysql} --execute={shlex.quote(conversions)} | {mysql} --force; true; }}"
 
 
 def create_clear_script(export: str) -> str:

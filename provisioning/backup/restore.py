@@ -7,7 +7,7 @@ import json
 import logging
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
@@ -15,7 +15,8 @@ from common.formats import explain_newer
 from environments.model import Backup, Environment, Period
 from provisioning.action import ActionFailed
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time, list_messages
-from provisioning.backup.settings import DUMP, RESTIC
+from provisioning.backup.objects import create_dump_filter
+from provisioning.backup.settings import DUMP, NODES, RESTIC
 from provisioning.clients.ssh import CommandResult
 from provisioning.php import create_copy_script
 
@@ -39,6 +40,9 @@ COMPLETED = re.compile(r"^-- Dump completed on (\d{4}-\d\d-\d\d +\d+:\d\d:\d\d)$
 UNLISTED = re.compile(r"(could not|failed to) load snapshot|^Ignoring ", re.MULTILINE)
 FILE_ERROR = re.compile(r"^ignoring error for .*?: (?:.*permission denied$)?", re.MULTILINE)
 FORMAT_TAG = "haproof-format-"  # and the number; a backup without this tag has format 2
+COMPLETE_TAG, INCOMPLETE_TAG, LACKS_NODE_TAG = "haproof", "haproof-incomplete", "haproof-lacks-node"
+MYSQL = f"mysql --no-defaults --socket={SOCKET} --user=root"
+ACCOUNT = "'restored'@'localhost'"
 LIST_TIMEOUT_S = 280
 NEWEST = 10  # pages, and as many uploads, that `create_open_script` opens
 
@@ -49,22 +53,33 @@ class BackupDamaged(ActionFailed):
 
 @dataclass(frozen=True)
 class Snapshot:
-    """A backup in the repository: its time, the id of its target, and the exported directory of that target."""
+    """A backup in the repository: its time, the id of its target, and the exported directory of that target.
+
+    `lacks` says what an incomplete one does not have.
+    """
 
     id: str
     time: datetime
     identity: str
     export: str
     format: str = ""
+    lacks: str = ""
 
     def __str__(self) -> str:
         return f"the backup of {self.time:%Y-%m-%d %H:%M} UTC"
 
 
-def list_backups(run: Run, backup: Backup, restic: str = RESTIC) -> list[Snapshot]:
-    """The backups of all targets in the repository, the newest first; raises BackupDamaged."""
+def _describe_lack(tags: Collection[str]) -> str:
+    if COMPLETE_TAG in tags:
+        return ""
+    return "what only one SQL node had" if LACKS_NODE_TAG in tags else "files, or a part of the database"
+
+
+def list_backups(run: Run, backup: Backup, restic: str = RESTIC, *, incomplete: bool = False) -> list[Snapshot]:
+    """The complete backups of all targets, also `incomplete` ones if asked, the newest first; raises BackupDamaged."""
+    tags = f"--tag {COMPLETE_TAG}" + (f" --tag {INCOMPLETE_TAG}" if incomplete else "")
     # Without a lock: a target that was lost in the middle of a backup has left its own.
-    result = run(limit_time(f"{restic} snapshots --json --no-lock --tag haproof", LIST_TIMEOUT_S))
+    result = run(limit_time(f"{restic} snapshots --json --no-lock {tags}", LIST_TIMEOUT_S))
     if result.exit_code:
         raise BackupDamaged(explain_restic_error(backup, result.stderr))
     found = [
@@ -72,8 +87,9 @@ def list_backups(run: Run, backup: Backup, restic: str = RESTIC) -> list[Snapsho
             str(row["short_id"]),
             datetime.fromisoformat(row["time"]).astimezone(UTC),
             str(row["hostname"]),
-            next(path for path in row["paths"] if not path.endswith(DUMP)),
+            next(path for path in row["paths"] if not path.endswith((DUMP, NODES))),
             next((tag.removeprefix(FORMAT_TAG) for tag in row.get("tags", ()) if tag.startswith(FORMAT_TAG)), ""),
+            _describe_lack(row.get("tags", [COMPLETE_TAG])),
         )
         for row in json.loads(result.stdout) or []
     ]
@@ -150,7 +166,6 @@ def create_serve_script(environment: Environment, configuration: str, password: 
     Tables of NDB become InnoDB's: this machine has no cluster. `configuration` is the PHP code of the site's Pods.
     """
     site = environment.wordpress
-    mysql = f"mysql --no-defaults --socket={SOCKET} --user=root"
     variables = {
         "WORDPRESS_DB_HOST": f"localhost:{SOCKET}",
         "WORDPRESS_DB_NAME": site.database,
@@ -171,13 +186,13 @@ server="mysqld --no-defaults --datadir=/var/lib/mysql --secure-file-priv=NULL"
 $server --user=mysql --initialize-insecure
 systemd-run --quiet --collect --unit=restored-database --uid=mysql $server --socket={SOCKET} --skip-networking \
     --mysqlx=0 --disable-log-bin --performance-schema=OFF
-for _ in $(seq 60); do {mysql} -e 'SELECT 1' > /dev/null 2>&1 && break; sleep 1; done
-{mysql} <<'END'
+for _ in $(seq 60); do {MYSQL} -e 'SELECT 1' > /dev/null 2>&1 && break; sleep 1; done
+{MYSQL} <<'END'
 CREATE DATABASE `{site.database}`;
-CREATE USER 'restored'@'localhost' IDENTIFIED BY '{password}';
-GRANT ALL ON `{site.database}`.* TO 'restored'@'localhost';
+CREATE USER {ACCOUNT} IDENTIFIED BY '{password}';
+GRANT ALL ON `{site.database}`.* TO {ACCOUNT};
 END
-sed '/^) ENGINE=/s/ENGINE=ndbcluster/ENGINE=InnoDB/' {FOLDER}{DUMP} | {mysql} '{site.database}'
+{create_dump_filter("InnoDB", ACCOUNT)} {FOLDER}{DUMP} | {MYSQL} '{site.database}'
 cat > {FOLDER}/serve <<'END'
 {serve}END
 systemd-run --quiet --collect --unit=restored-site sh {FOLDER}/serve
@@ -194,7 +209,7 @@ def create_open_script(environment: Environment) -> str:
     shows the list in its place, without the page's id.
     """
     site = environment.wordpress
-    mysql = f"mysql --no-defaults --socket={SOCKET} --user=root --batch --skip-column-names '{site.database}'"
+    mysql = f"{MYSQL} --batch --skip-column-names '{site.database}'"
     pages = f"""SELECT ID FROM wp_posts WHERE post_status = 'publish' AND post_type IN ('post', 'page')
         AND ID NOT IN (SELECT option_value FROM wp_options WHERE option_name = 'page_for_posts')
         ORDER BY post_date DESC LIMIT {NEWEST}"""

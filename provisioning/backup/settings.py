@@ -2,11 +2,12 @@
 
 import hashlib
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from environments.model import Backup, Environment, Machine
-from environments.roles import NAS_UNIT
+from environments.roles import NAS_UNIT, Role
 from provisioning.actions.sql_node import PORT
+from provisioning.backup.account import USER, derive_password
 from provisioning.clients.ssh import Shell
 from provisioning.nas.jobs import RUN_ON_FILES, on_files
 from provisioning.nodes.texts import render
@@ -17,6 +18,7 @@ SSH_FOLDER = f"{FOLDER}/ssh"
 UNIT = "haproof-backup"
 DUMP_FOLDER = "/var/lib/haproof/backup"
 DUMP = f"{DUMP_FOLDER}/database.sql"
+NODES = f"{DUMP_FOLDER}/nodes"  # see `provisioning.backup.objects`
 DONE = "/var/lib/haproof/backup-done"  # written by each backup that succeeds
 LOCK = "/run/haproof-restore"  # see `create_exclusive_script`
 
@@ -69,17 +71,28 @@ def create_access_files(backup: Backup, identity: str = "") -> dict[str, str]:
     return {RESTIC: "\n".join(script), **create_ssh_files(backup, SSH_FOLDER)}
 
 
-def create_backup_files(environment: Environment, backup: Backup) -> dict[str, str]:
-    """All files of the machine that makes backups, by path. Some contain secrets."""
+def create_backup_files(
+    environment: Environment, backup: Backup, nodes: Sequence[Machine] = (), *, is_on_nas: bool | None = None
+) -> dict[str, str]:
+    """All files of the machine that makes backups, by path. Some contain secrets.
+
+    The SQL `nodes` and `is_on_nas` describe a target that is not yet as its file declares it.
+    """
     site = environment.wordpress
-    database, is_on_nas = environment.sql_address, environment.nfs.server is not None
-    password = site.database_password.reveal().replace("\\", "\\\\").replace('"', '\\"')
-    account = f'[client]\nhost={database}\nport={PORT}\nuser={site.database_user}\npassword="{password}"\n'
+    is_on_nas = environment.nfs.server is not None if is_on_nas is None else is_on_nas
+    network = next(name for name, network in environment.networks.items() if environment.sql_address in network.cidr)
+    sql_nodes = [
+        (node.name, node.addresses.get(network, environment.address(node)))
+        for node in nodes or environment.with_role(Role.NDB_SQL)
+    ]
+    host = environment.sql_address if len(sql_nodes) > 1 else sql_nodes[0][1]
+    account = f"[client]\nhost={host}\nport={PORT}\nuser={USER}\npassword={derive_password(environment)}\n"
     script = render(
         "backup.sh.j2",
         restic=RESTIC,
         account=f"{FOLDER}/my.cnf",
         database=site.database,
+        sql_nodes=sql_nodes,
         dump=DUMP,
         export=environment.nfs.export,
         host=environment.identity,

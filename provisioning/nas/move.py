@@ -14,6 +14,7 @@ from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import Action, ActionFailed, Interruption, Remark
 from provisioning.actions.site import read_place
+from provisioning.backup.precaution import Precaution
 from provisioning.backup.settings import DONE, UNIT
 from provisioning.clients.kubernetes import Cluster
 from provisioning.nas import client, volume
@@ -91,7 +92,14 @@ class FilesPlaced:
             lines.append(f"give up the move of the site's files; what was copied to {move.destination} stays there")
         elif place and place.is_declared(self._environment) and not self._is_settled(place):
             lines.append(f"let the volume and {self._server.name} use {place}")
-        return lines if place and place.is_declared(self._environment) else [*lines, *self._describe_move(place)]
+        if place and place.is_declared(self._environment):
+            return lines
+        steps = self._describe_move(place)
+        return [*lines, *(Precaution(self.survey).plan(steps) if self._has_files(place) else steps)]
+
+    def _has_files(self, origin: Place | None) -> bool:
+        """Whether there is a site to back up before a move."""
+        return origin is not None and self._server.name not in self.survey.given_up
 
     def _describe_move(self, origin: Place | None) -> list[str]:
         nfs = self._environment.nfs
@@ -120,6 +128,8 @@ class FilesPlaced:
                 NasFolder(self.survey.shell, place).test()  # the version of NFS may be new
             self._settle(place, None)
         if move or not (place and place.is_declared(self._environment)):
+            if self._has_files(place) and not (move and move.has_stopped_site):
+                Precaution(self.survey).back_up()
             self._move(move or self._record(Move(place, Place.choose_new(self._environment))))
 
     def _record(self, move: Move, stage: Stage = Stage.BEGUN) -> Move:

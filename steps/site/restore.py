@@ -3,6 +3,7 @@
 import json
 import math
 import secrets
+import shlex
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -18,10 +19,15 @@ from certificate.pytest_plugin import EVIDENCE
 from common.verdict import NotApplicable
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
+from provisioning.action import ActionFailed
 from provisioning.actions.machines import MachineContext, list_creation_actions
 from provisioning.actions.package_keys import list_sources, require_valid_key
 from provisioning.actions.preparation import apt_source
+from provisioning.backup.objects import ObjectImport, SqlServer, create_list_script
 from provisioning.backup.restore import (
+    ACCOUNT,
+    FOLDER,
+    MYSQL,
     BackupDamaged,
     create_isolation_script,
     create_open_script,
@@ -149,6 +155,7 @@ def restore(
     configuration = extra_configuration(environment.model_copy(update={"mail": None}))
     database_password = secrets.token_hex(12)
     spare.check("the restored site", create_serve_script(environment, configuration, database_password))
+    import_objects(spare)
     opened, failures = parse_opened(spare.check("its newest pages", create_open_script(environment)))
     restored = Restored(opened, failures, (now - snapshot.time).total_seconds(), time.monotonic() - started_s)
     folder = evidence_folder / "restore"
@@ -157,6 +164,26 @@ def restore(
     (folder / RESTORE_FILE).write_text(json.dumps(vars(restored), indent=1))
     request.node.user_properties.append((EVIDENCE, str(folder)))
     return restored
+
+
+def import_objects(spare: SpareMachine) -> None:
+    """Import what each SQL node had for itself, as a restore to a target with one SQL node does."""
+    mysql = f"{MYSQL} --default-character-set=utf8mb4 --batch --skip-column-names"
+
+    def query(sql: str) -> list[list[str]]:
+        output = spare.check("the objects of all SQL nodes", f"{mysql} --execute={shlex.quote(sql)}")
+        return [line.split("\t") for line in output.splitlines()]
+
+    def load(path: str, script: str) -> None:
+        if (result := spare.run(f"({script}) < {shlex.quote(path)}")).exit_code:
+            raise ActionFailed(f"{path} cannot be imported", machine=spare.machine.name, output=result.stderr)
+
+    server = SqlServer(spare.machine.name, mysql, query, load)
+    listing = spare.check("the files of the SQL nodes", create_list_script(FOLDER))
+    try:
+        ObjectImport([server], spare.environment.wordpress.database, "InnoDB", ACCOUNT).run(listing)
+    except ActionFailed as error:
+        raise AssertionError(f"expected a backup that can be restored: {' '.join(str(error).split())}") from error
 
 
 def build(target: Session, spare: SpareMachine) -> None:

@@ -115,6 +115,12 @@ class BackupMachine:
         return Path(f"{self.folder}{FOLDER}{self.folder}{path}").read_text()
 
 
+@pytest.fixture(autouse=True)
+def _no_sql_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(declared, "_list_ready_nodes", lambda *_: [])
+    monkeypatch.setattr(declared, "declare_account", lambda _: None)
+
+
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[BackupMachine]:
     server = uvicorn.Server(uvicorn.Config(create_app(tmp_path / "store"), port=0, log_level="warning"))

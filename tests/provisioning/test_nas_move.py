@@ -66,6 +66,10 @@ class Site:
         if self.steps_left == 0:
             raise Killed
 
+    def back_up(self):
+        assert self.is_up, "a move that has stopped the site must not wait for a backup"
+        self.change("backup")
+
     def read_disk(self):
         nas = f"nas\t{self.mounted.row}\n" if self.mounted else ""
         return parse(f"{self.record}{nas}export\t{OWN.path}\n")
@@ -119,6 +123,7 @@ class Site:
             "write_record": write_record,
             "FileCopy": self.create_copy,
             "NasFolder": self.create_folder,
+            "Precaution": lambda _: SimpleNamespace(plan=list, back_up=self.back_up),
             "volume.require_no_other_users": lambda _: None,
             "volume.scale": lambda _, replicas: self.change(replicas=replicas),
             "volume.stop_replicas": lambda _: self.change(replicas=0),
@@ -202,3 +207,12 @@ def test_deleted_volume_is_created_for_the_same_folder():
     site.build(ON_NAS)
     site.assert_is_at(ON_NAS)
     assert site.volume == place
+
+
+@pytest.mark.parametrize(("before", "after"), [(ON_SERVER, ON_NAS), (ON_NAS, ON_SERVER)], ids=["to the NAS", "back"])
+def test_nothing_moves_if_the_backup_fails(before, after):
+    site = Site.at(before)
+    site.failing = "backup"
+    with pytest.raises(ActionFailed, match="backup has failed"):
+        site.build(after)
+    assert (site.record, len(site.files)) == ("", 1)

@@ -26,6 +26,7 @@ from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import CommandsEnded, Rollout, Watch, outlive_runner
 from provisioning.actions.system_updates import LIST, RESTART_DUE, MachinesUpdated, describe_updates
 from provisioning.actions.upgrade import RELEASE, KubernetesUpgraded, remove_image_tags
+from provisioning.backup.precaution import Precaution
 from provisioning.bringup import create_actions
 from provisioning.target.edits import check_version
 from provisioning.target.survey import parse
@@ -63,6 +64,7 @@ class Target(Watch):
         self.survey.running.return_value = frozenset(environment.machines)
         self.survey.shell.check = self.check
         self.survey.shell.run.return_value.exit_code = 0
+        self.survey.back_up = lambda: self.events.append("backup")
         self.survey.hypervisor.reboot = lambda vmid: self.events.append(f"reboot {vmid}")
         self.cluster = mock.Mock(**{"exists.return_value": False, "core.list_node.return_value.items": []})
         self.cluster.environment = environment
@@ -74,8 +76,6 @@ class Target(Watch):
 
     def check(self, machine, script, **_):
         self.scripts.append((machine.name, script))
-        if "haproof-backup" in script:
-            self.events.append("backup")
         answers = {RELEASE: "v1.37.3\n", rolling.KUBELET_STARTED: f"@{STARTED_S}\n"}
         return self.listings.get(machine.name, "") if script == LIST else answers.get(script, "")
 
@@ -95,6 +95,7 @@ class Target(Watch):
 
 @pytest.fixture(autouse=True)
 def _no_wait(monkeypatch):
+    monkeypatch.setattr(Precaution, "back_up", lambda precaution: precaution.survey.back_up())
     monkeypatch.setattr(rolling, "NODE_TIMEOUT_S", 0)
     monkeypatch.setattr(addons, "poll", partial(poll, interval_s=0))
 
@@ -276,10 +277,8 @@ def test_plan_lists_a_node_that_was_left_cordoned_once(workers):
 
 def test_nothing_is_upgraded_if_the_backup_fails():
     target = Target(declare("1.37"), create_disks())
-    with (
-        mock.patch("provisioning.actions.upgrade.back_up_now", side_effect=ActionFailed("full")),
-        pytest.raises(ActionFailed, match="full"),
-    ):
+    target.survey.back_up = mock.Mock(side_effect=ActionFailed("full"))
+    with pytest.raises(ActionFailed, match="full"):
         KubernetesUpgraded(target.rollout).apply()
     assert target.scripts == []
 
@@ -299,12 +298,14 @@ def test_second_build_plans_what_is_old_or_half_done(rows, steps):
     assert KubernetesUpgraded(target.rollout).pending()[2:] == steps
 
 
-@pytest.mark.parametrize(("changes", "warns"), [({}, False), ({"backup": None}, True)])
-def test_upgrade_of_a_live_site_needs_consent(changes, warns):
-    first = KubernetesUpgraded(Target(declare("1.37", **changes), create_disks()).rollout).pending()[0]
+@pytest.mark.parametrize(
+    ("changes", "line"), [({}, "back up"), ({"backup": None, "without": ("backup",)}, "make no backup")]
+)
+def test_upgrade_of_a_live_site_needs_consent(changes, line):
+    first, second, *_ = KubernetesUpgraded(Target(declare("1.37", **changes), create_disks()).rollout).pending()
     assert isinstance(first, Interruption)
     assert first.startswith("upgrade Kubernetes 1.36 to 1.37")
-    assert ("without a backup" in first) is warns
+    assert second.startswith(line)
 
 
 @pytest.mark.parametrize(
@@ -358,14 +359,14 @@ def test_next_machine_restarts_only_when_the_target_is_whole():
     reboots = [event for event in target.events if event.startswith(("reboot", "whole"))]
     order = (121, 123, 111, 112, 210, 211, 212, 250, 220, 240)
     assert reboots == [event for vmid in order for event in (f"reboot {vmid}", "whole")]
-    assert target.events[0] == "drain worker01"
+    assert target.events[:2] == ["backup", "drain worker01"]
 
 
 def test_second_control_plane_node_stays_up_if_the_first_is_not_back():
     target = Target(SUPPORTED, {}, MASTERS[0].name, {machine.name: RESTART_DUE for machine in MASTERS})
     with pytest.raises(ActionFailed, match="no further machine was changed"):
         MachinesUpdated(target.rollout).apply()
-    assert target.events == ["planned restart master01", "reboot 111"]
+    assert target.events == ["backup", "planned restart master01", "reboot 111"]
 
 
 def test_script_runs_to_its_end_after_its_connection_is_lost(tmp_path):
@@ -418,10 +419,13 @@ class OlderRuntime(Target):
 def test_containerd_is_replaced_on_one_drained_node_after_another():
     target = OlderRuntime()
     action = ContainerdUpgraded(target.rollout)
-    assert [type(line) for line in action.pending()] == [str] * 5
+    assert [type(line) for line in action.pending()] == [str] * 6
     action.apply()
     names = ("worker01", "worker02", "worker03", "master01", "master02")
-    assert target.events == [event for name in names for event in (f"containerd upgrade {name}", "replaced", "whole")]
+    assert target.events[0] == "backup"
+    assert target.events[1:] == [
+        event for name in names for event in (f"containerd upgrade {name}", "replaced", "whole")
+    ]
 
 
 def test_containerd_that_the_source_lacks_drains_nothing():
@@ -435,16 +439,16 @@ def test_upgrade_of_containerd_stops_at_a_node_that_is_not_back():
     target = OlderRuntime(silent="srvk8s-worker01")
     with pytest.raises(ActionFailed, match="srvk8s-worker01 back in the cluster"):
         ContainerdUpgraded(target.rollout).apply()
-    assert target.events == ["containerd upgrade worker01", "replaced"]
+    assert target.events == ["backup", "containerd upgrade worker01", "replaced"]
 
 
 def test_half_upgraded_containerd_is_upgraded_again():
     assert ContainerdUpgraded(OlderRuntime(done=SUPPORTED.machines).rollout).pending() == []
     disks = create_disks(worker02=write_rows("1.36", upgrading="containerd"))
     pending = ContainerdUpgraded(OlderRuntime(disks=disks, done=SUPPORTED.machines).rollout).pending()
-    assert pending == ["drain srvk8s-worker02, and upgrade its containerd to 2.3"]
+    assert pending == ["back up the site", "drain srvk8s-worker02, and upgrade its containerd to 2.3"]
 
 
 def test_upgrade_of_containerd_on_the_only_worker_needs_consent():
     pending = ContainerdUpgraded(OlderRuntime(shrink(1, 1)).rollout).pending()
-    assert [isinstance(line, Interruption) for line in pending] == [True, False]
+    assert [isinstance(line, Interruption) for line in pending] == [False, True, False]

@@ -204,7 +204,7 @@ def test_build_replaces_the_former_script_and_keeps_its_backups(first):
     assert first.back_up() == 0
     first.write("bin/systemctl", "#!/bin/sh\n")
     shell = mock.Mock(run=lambda _, script: first.run(script))
-    action = BackupsDeclared(first.environment, first.environment.backup, shell, lambda: first.environment.machines)
+    action = BackupsDeclared(first.environment, first.environment.backup, shell, lambda: [action.machine])
     assert {f"write {path} on srv-nfs01" for path in (RESTIC, f"{FOLDER}/backup")} <= set(action.pending())
     first.install()
     first.assert_restores()

@@ -62,17 +62,20 @@ def test_old_or_unknown_patch_does_not_pass(php, ages_h, error, message):
 def test_build_installs_the_latest_patch_of_the_branch_with_consent(php):
     offers = offer({"7.0": 1, "6.9.10": 1, "6.9.9": 1})
     php.side_effect = [offers, offers, printed("Another update is currently in progress.")]
-    action = updates.SitePatched(mock.Mock())
+    precaution = mock.Mock(plan=list)
+    action = updates.SitePatched(mock.Mock(), precaution)
     (line,) = action.pending()
     assert isinstance(line, Interruption)
     assert line.startswith("update WordPress from 6.9.4 to 6.9.10")
     with pytest.raises(ActionFailed, match="Another update"):
         action.apply()
     assert php.call_args.args[3][-1] == "6.9.10"
+    precaution.back_up.assert_called_once_with()
 
 
 def test_site_without_internet_access_is_not_asked(php):
-    assert updates.SitePatched(mock.Mock(**{"environment.wordpress.internet_access": False})).pending() == []
+    cluster = mock.Mock(**{"environment.wordpress.internet_access": False})
+    assert updates.SitePatched(cluster, mock.Mock()).pending() == []
     assert not php.called
 
 
