@@ -111,8 +111,9 @@ def create_actions(
     # These machines' configurations contain the addresses of removed machines until those have stopped. Then
     # MachinesRemoved applies this action, which deletes the addresses.
     cache_roles = (Role.TUNNEL, Role.WORKER) if environment.page_cache else ()
+    guarded = (Role.NFS, Role.NDB_MANAGEMENT, Role.NDB_DATA)
     address_cleanup = NodesPrepared(
-        survey, environment.with_role(Role.NFS, *environment.virtual_addresses, *cache_roles)
+        survey, environment.with_role(*guarded, *environment.virtual_addresses, *cache_roles)
     )
     restore = RestoreRecord(restored, survey) if restored else None
     rollout = Rollout(survey, cluster, (ndb, api, ready, DnsSpread(cluster), ready, site, *public), watch)

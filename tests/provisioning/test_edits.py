@@ -18,7 +18,7 @@ from provisioning.action import ActionFailed, BuildFailed, Interruption, NoConse
 from provisioning.actions.updates import SitePatched
 from provisioning.consent import Ask, accept, refuse
 from provisioning.target.survey import Survey, parse
-from tests.support.memory_target import BuildKilled, MemoryTarget, SavedSite, build
+from tests.support.memory_target import BuildKilled, MemoryTarget, SavedSite, build, prepare
 
 Raw = dict[str, Any]
 FILE = find_environment("lab")
@@ -412,7 +412,10 @@ def test_management_node_moves_to_another_address_by_its_replacement() -> None:
     EDITS["a second management node"](raw)
     assert try_build(target, parse_environment(raw, FILE)) == "built"
     remove_machine(raw, "srvdbm-mgm01")
-    assert try_build(target, parse_environment(raw, FILE)) == "built"
+    with mock.patch("tests.support.memory_target.prepare", wraps=prepare) as prepared:
+        assert try_build(target, parse_environment(raw, FILE)) == "built"
+    jobs = [job for (_, job), _ in prepared.call_args_list if job.apply and "srvdbm01" in (n.name for n in job.nodes)]
+    assert ["10.20.20.210" in job.ndb.other_addresses for job in jobs] == [True, False], "NDB's firewall"
     assert not any(build(target, parse_environment(raw, FILE), plan=True)), "a second build would change something"
     target.power_cycle()
     assert target.seen() == build_live_target()[1]
