@@ -55,8 +55,8 @@ def declare(environment, monkeypatch):
 def test_build_creates_a_repository_only_if_there_is_none(environment, output, cause):
     assert find_cause(output) is cause
     shell = mock.Mock(run=mock.Mock(return_value=CommandResult(1, "", output)))
-    with mock.patch.object(declared, "create_backup_files", return_value={}), pytest.raises(ActionFailed) as raised:
-        declared.BackupsDeclared(environment, environment.backup, shell, list).apply()
+    with pytest.raises(ActionFailed) as raised:
+        declared.install_backups(environment, environment.backup, shell, {}, ())
     assert cause.value.format(repository=environment.backup.repository) in str(raised.value)
     assert any("restic init" in call.args[1] for call in shell.run.call_args_list) is (cause is Cause.ABSENT)
 

@@ -158,6 +158,7 @@ def test_every_action_is_listed_with_the_scenario_that_checks_it(
         "file compared with the target",
         "file compared with the disks",
         "name servers applied",
+        "site backed up",
         "site begun",
         "site finished",
         "target recorded",
