@@ -46,6 +46,24 @@ Feature: The page cache
       When one reader unlocks it through each cache
       Then another reader gets the form from each cache
 
+  Rule: A stored page is made from the cache's key alone
+
+    @acceptance
+    Scenario: A stored page says nothing about its first visitor
+      Given a page that shows what WordPress knows of its visitor
+      When a visitor with unusual headers is the first to open it through each cache
+      Then the stored page has neither those headers nor the address of a visitor or of the LAN
+
+    @acceptance
+    Scenario: A page that differs by country and device fits each visitor
+      Given a page that shows what WordPress knows of its visitor
+      Then phones and desktops of two countries each get their own version of it from each cache
+
+    @acceptance
+    Scenario: A file for the office reaches only the office
+      Given a file that .htaccess opens only to the office
+      Then the office gets the file from each cache, and an outsider after it does not
+
   Rule: Cached pages hide neither a change nor an outage
 
     # https://github.com/roots/trellis/issues/1551

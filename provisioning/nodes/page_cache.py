@@ -29,8 +29,7 @@ def prepare(job: Job, node: NodeJob) -> None:
     elif node.role is Role.TUNNEL:
         own = cache.addresses[node.name]
         restrict_port(80, (*own, cache.vip), cache.clients, is_only_cache=set(cache.caches) <= set(own))
-        install_cache(cache, node)
-        install_crawler(cache)
+        install_crawler(cache, install_cache(cache, node))
         install_resets(cache, own)
         # Only now that Varnish runs: systemd would stop the connector at once.
         if job.tunnel:
@@ -49,8 +48,11 @@ def restrict_port(port: int, addresses: Sequence[str], clients: Sequence[str], *
     load_rules("the cache's firewall", layout.RULES_UNIT, layout.RULES, text)
 
 
-def install_cache(cache: PageCacheJob, node: NodeJob) -> None:
-    """Install Varnish. Its files come first: the package starts it, and by default it listens on another port."""
+def install_cache(cache: PageCacheJob, node: NodeJob) -> object:
+    """Install Varnish, and return the operation that writes its rules.
+
+    Its files come first: the package starts it, and by default it listens on another port.
+    """
     write_file("write the crawler", layout.CRAWLER, Path(crawler.__file__).read_text("utf-8"))  # a start runs it
     vcl = write_file("write the rules of the page cache", layout.CONFIG, render_vcl(cache, node.name))
     write_file(
@@ -79,13 +81,14 @@ def install_cache(cache: PageCacheJob, node: NodeJob) -> None:
     unit = write_unit_file("write the unit of the page cache", layout.UNIT_FILE, text, unit=layout.UNIT)
     # It would write a line for each request, until the disk is full.
     files.link(name="switch off the cache's access log", path=layout.LOG_UNIT_FILE, target="/dev/null")
-    install_packages("install the page cache", ["varnish", "python3"])
+    install_packages("install the page cache", ["varnish", "varnish-modules", "python3"])
     systemd.service(name="start the page cache", service=layout.UNIT, running=True, enabled=True)
     outdated = host.get_fact(facts.StartedBefore, unit=layout.UNIT, path=layout.UNIT_FILE)
     # Not after the installation, which has started it with this unit: the connector would restart too.
     restart = f'test -z "$({started_before(layout.UNIT, layout.UNIT_FILE)})" || systemctl restart {layout.UNIT}'
     server.shell(name="restart the page cache", commands=[restart], **run_after(unit, interrupted=outdated))
     reload_after(vcl, "reload the rules of the page cache", layout.UNIT, layout.CONFIG)
+    return vcl
 
 
 def name_public_site(cache: PageCacheJob) -> str:
@@ -98,8 +101,8 @@ def compute_crawl_bytes(cache: PageCacheJob) -> int:
     return cache.memory_mib * 2**20 // 2 // (2 if cache.public_host else 1)
 
 
-def install_crawler(cache: PageCacheJob) -> None:
-    """Install the crawler's unit and its timer."""
+def install_crawler(cache: PageCacheJob, rules: object) -> None:
+    """Install the crawler's unit and its timer. It runs after `rules` were written, whose keys may find no copies."""
     sites = [site for site in (f"{cache.vip}=127.0.0.1:80", name_public_site(cache)) if site]
     budget_bytes = compute_crawl_bytes(cache)
     text = render(
@@ -113,6 +116,8 @@ def install_crawler(cache: PageCacheJob) -> None:
     timer = f"{layout.CRAWLER_UNIT}.timer"
     write_unit_file("write the crawler's timer", layout.CRAWLER_TIMER_FILE, render(f"{timer}.j2"), unit=timer)
     systemd.service(name="start the crawler's timer", service=timer, running=True)
+    start = f"systemctl start --no-block {layout.CRAWLER_UNIT}"
+    server.shell(name="fill the page cache", commands=[start], **run_after(rules, interrupted=False))
 
 
 def install_resets(cache: PageCacheJob, own: Sequence[str]) -> None:

@@ -17,9 +17,10 @@ from urllib.parse import quote, urljoin, urlsplit
 
 CRAWL_HEADER = "X-Haproof-Crawl"  # with it, the cache refuses requests that it would pass to WordPress unstored
 REASON_HEADER = "X-Cache-Reason"  # why the cache has not stored a response of WordPress
-# Everybody gets what the crawler gets, so it must not pass a rule for local addresses. Nobody has this one (RFC 5737).
+# The neutral visitor, for whom the cache fetches what it may store. Nobody has this address (RFC 5737), so it passes no
+# rule for local ones. WooCommerce would not locate a browser with "bot" or "crawl" in its name.
 OUTSIDE_ADDRESS = "192.0.2.1"
-DESKTOP, PHONE = "Mozilla/5.0 (compatible; haproof-crawler)", "Mozilla/5.0 (compatible; Mobile; haproof-crawler)"
+DESKTOP, PHONE = "Mozilla/5.0 (compatible; haproof)", "Mozilla/5.0 (compatible; Mobile; haproof)"
 ACCEPT_PAGE, ACCEPT_IMAGE = "text/html,application/xhtml+xml,*/*;q=0.8", "image/avif,image/webp,*/*;q=0.8"
 TIMEOUT_S = 30
 URLS_MAX = 1000  # of each host

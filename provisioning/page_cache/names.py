@@ -20,20 +20,8 @@ PRIVATE_HEADERS = (
     *("X-WP-Nonce", "X-HTTP-Method-Override", "Cart-Token", "Nonce", "Cf-Access-Jwt-Assertion", "Cf-Access-Token"),
     *("Cf-Access-Authenticated-User-Email", "Cf-Access-Client-Id", "Cf-Access-Client-Secret"),
 )
-# What browsers, Cloudflare and proxies add to a request. The fetch of a page for everybody has none of them.
-WITHHELD_HEADERS = (
-    *("Cookie", "Origin", "From", "DNT", "Sec-GPC", "Priority", "Pragma", "Purpose", "Sec-Purpose", "Save-Data"),
-    *("Upgrade-Insecure-Requests", "Accept-Charset", "Alt-Used", "X-Requested-With", "X-Moz", "X-Client-Data"),
-    *(f"Sec-Fetch-{name}" for name in ("Dest", "Mode", "Site", "User", "Storage-Access")),
-    *("Sec-CH-UA", "Device-Memory", "Downlink", "DPR", "ECT", "RTT", "Viewport-Width"),
-    *(f"Sec-CH-UA-{name}" for name in ("Arch", "Bitness", "Full-Version", "Full-Version-List", "Mobile", "Model")),
-    *("Sec-CH-UA-Platform", "Sec-CH-UA-Platform-Version", "Sec-CH-Prefers-Color-Scheme"),
-    *("CF-Ray", "CF-Visitor", "CF-Warp-Tag-Id", "CF-Worker", "CDN-Loop", "CF-Connecting-IPv6", "CF-Pseudo-IPv4"),
-    *("CF-IPCity", "CF-IPContinent", "CF-IPLatitude", "CF-IPLongitude", "CF-Metro-Code", "CF-Postal-Code"),
-    *("CF-Region", "CF-Region-Code", "CF-Timezone", "True-Client-IP", "X-Real-IP", "Client-IP", "X-Client-IP"),
-    *("Forwarded", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Server", "X-Original-URL", "X-Rewrite-URL"),
-    *("Via", "X-Varnish", "X-Request-Id", "Traceparent", "Tracestate", "Baggage", "Content-Type"),
-)
+# A page that varies by one of these has a copy for each value. With any other, the visitor gets a page from WordPress.
+KEYED_HEADERS = ("Accept", "Accept-Language", "CF-IPCountry", "User-Agent")
 PUBLIC_KEYS = ("p", "page_id", "paged", "cat", "tag", "author", "m", "feed")  # each selects a page
 VERSION_KEYS = ("ver", "v")
 IGNORED_KEYS = (

@@ -6,9 +6,10 @@ namespace Haproof\PageCache;
 use function Haproof\add_hook;
 
 require_once __DIR__ . '/page-cache-failures.php';
-require_once __DIR__ . '/page-cache-visitor.php';
+require_once __DIR__ . '/page-cache-variants.php';
 
 const STORED_BYTES_MAX = 8 * 2 ** 20; // as in crawler.py
+const NEUTRAL_ADDRESS = '192.0.2.1'; // likewise
 const UNCHECKED = 'sends its output before it is complete'; // as with flush()
 // How plugins tell other caches of WordPress to keep out.
 const REFUSING_CONSTANTS = [
@@ -17,12 +18,13 @@ const REFUSING_CONSTANTS = [
 ];
 const REFUSING_ACTIONS = [
     'litespeed_control_set_nocache', 'litespeed_control_set_private', 'restrict_site_access_ip_match',
+    'restrict_site_access_handling',
 ];
 const REFUSING_FILTER = 'cache_enabler_bypass_cache';
 
 final class Verdict
 {
-    private Visitor $visitor;
+    private Variants $variants;
     private bool $has_whole_copy;
     private string $refusal = '';
     private int $buffer_level = 0; // zero without a buffer
@@ -35,7 +37,10 @@ final class Verdict
     {
         $verdict = new self();
         $verdict->has_whole_copy = !empty($_SERVER['HTTP_X_HAPROOF_WHOLE']);
-        $verdict->visitor = Visitor::take_from_request();
+        $verdict->variants = Variants::watch();
+        if (($_SERVER['HTTP_CF_CONNECTING_IP'] ?? '') !== NEUTRAL_ADDRESS) {
+            $verdict->refusal = 'was fetched with the headers of a visitor';
+        }
         $verdict->start_buffer();
         // A plugin may have closed all buffers.
         add_hook('template_redirect', fn() => $verdict->start_buffer(), PHP_INT_MIN, 0);
@@ -100,7 +105,7 @@ final class Verdict
     private function check(string $body): void
     {
         $this->is_checked = true;
-        ini_set('memory_limit', '-1'); // the search needs several copies of the body, whose size has a limit
+        ini_set('memory_limit', '-1'); // the checks need several copies of the body, whose size has a limit
         if (preg_match('/gzip/i', read_header('Content-Encoding'))) {
             $body = @gzdecode($body, 2 * STORED_BYTES_MAX);
         }
@@ -109,16 +114,8 @@ final class Verdict
             return;
         }
         header_remove('X-Haproof-Refusal');
-        $refusal = $this->explain_plugins_refusal();
-        $values = preg_replace('/^[^:]*:/', '', headers_list());
-        foreach ($this->visitor->find_in(implode("\n", $values) . "\n$body") as $name => $is_personal) {
-            if ($is_personal) {
-                $refusal = $refusal ?: "contains the visitor's $name";
-            } else {
-                header("Vary: $name", false);
-            }
-        }
-        if ($refusal) {
+        $this->variants->send();
+        if ($refusal = $this->explain_plugins_refusal()) {
             header("X-Haproof-Refusal: $refusal");
         }
         if (!$this->final_status) {

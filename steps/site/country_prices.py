@@ -1,4 +1,4 @@
-"""Warns if the page cache shows the prices of one country to all others."""
+"""Warns if a plugin has prices by country and does not say so. Its cached pages show the default prices to all."""
 
 import html
 import re
@@ -12,7 +12,7 @@ from chaos.page_cache import connect_reader
 from common.page_cache import BYPASS_HEADERS
 from environments.model import Environment
 from provisioning.clients.wordpress import WordPressClient
-from steps.site.scripts import ReplicaShell
+from provisioning.page_cache.crawler import CRAWL_HEADER
 
 COUNTRY_HEADER = "CF-IPCountry"
 COUNTRIES = ("US", "DE", "GB", "JP")
@@ -29,17 +29,25 @@ def list_prices(page: str) -> list[str]:
 
 
 def read_prices(reader: WordPressClient, path: str, country: str) -> list[str]:
-    """Those that WordPress shows in a country; none if the cache keeps a copy for each country."""
+    """Those that WordPress shows in a country."""
     reader.session.cookies.clear()  # a plugin may remember the first country
     reply = reader.request("GET", path, headers={**BYPASS_HEADERS, COUNTRY_HEADER: country})
-    is_shared = reply.ok and COUNTRY_HEADER.lower() not in reply.headers.get("Vary", "").lower()
-    return list_prices(reply.text) if is_shared else []
+    return list_prices(reply.text) if reply.ok else []
+
+
+def is_shared(reader: WordPressClient, path: str) -> bool:
+    """Whether all countries get one copy. Only a response that may be stored has the Vary that haproof adds."""
+    reader.session.cookies.clear()
+    reply = reader.request("GET", path, headers={CRAWL_HEADER: "1"})
+    return COUNTRY_HEADER.lower() not in reply.headers.get("Vary", "").lower()
 
 
 def explain_country_prices(reader: WordPressClient, paths: Iterable[str]) -> str:
     """Which of the first pages with prices has others in another country; empty if none has."""
     first, *others = COUNTRIES
-    priced = ((path, prices) for path in paths if (prices := read_prices(reader, path, first)))
+    priced = (
+        (path, prices) for path in paths if is_shared(reader, path) and (prices := read_prices(reader, path, first))
+    )
     for path, prices in islice(priced, COMPARED_PAGES_MAX):
         for country in others:
             differing = read_prices(reader, path, country)
@@ -52,16 +60,9 @@ def explain_country_prices(reader: WordPressClient, paths: Iterable[str]) -> str
 
 
 @when("the shop's prices are compared between countries")
-def compare_prices(
-    environment: Environment, uncached_reasons: Mapping[str, str], replica_shell: ReplicaShell, outlook: Outlook
-) -> None:
-    """WooCommerce's setting also shows taxes of countries that are not compared."""
+def compare_prices(environment: Environment, uncached_reasons: Mapping[str, str], outlook: Outlook) -> None:
+    """On the pages of the sample that are cached."""
     cached = [path for path, reason in uncached_reasons.items() if not reason]
-    if replica_shell.run_php("geolocation.php"):
-        cause = "WooCommerce takes taxes from the visitor's location"
-        remedy = "set its default customer location to “Geolocate (with page caching support)”"
-    elif cause := explain_country_prices(connect_reader(environment), cached):
+    if cause := explain_country_prices(connect_reader(environment), cached):
         remedy = f"let such pages send Vary: {COUNTRY_HEADER}, or list them in page_cache.private_paths"
-    else:
-        return
-    outlook.warn(SUBJECT, f"cached pages show one country's prices to all visitors: {cause}; {remedy}")
+        outlook.warn(SUBJECT, f"cached pages show the default prices to all visitors: {cause}; {remedy}")

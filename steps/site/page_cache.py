@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -23,7 +24,7 @@ from chaos.record.browser import CONSENT_COOKIE
 from common import background
 from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
-from common.page_cache import CacheResult, read_cache_label
+from common.page_cache import BYPASS_HEADERS, CacheResult, read_cache_label
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable, NotTested
 from diagnosis.cause import Conclusion, SiteState
@@ -31,7 +32,7 @@ from diagnosis.checks import ANSWER_S, diagnose
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Environment, Machine
 from provisioning.clients.wordpress import Post, WordPressClient, summarize_page
-from provisioning.page_cache.crawler import REASON_HEADER
+from provisioning.page_cache.crawler import CRAWL_HEADER, OUTSIDE_ADDRESS, REASON_HEADER
 from steps.assertions import assert_no_failures, failure_unless
 from steps.drills import DrillRunner
 from steps.site.forms import NONCE, ProtectedPost
@@ -45,6 +46,11 @@ SAMPLED_PAGES = 20
 FEED = "/?feed=rss2"
 STORE_API = "/index.php?rest_route=/wc/store/v1"  # of WooCommerce
 TOOLBAR = re.compile(r"""id=["']wpadminbar["']|<body[^>]*\blogged-in\b""")
+# Also of a page that varies by the address, whose copy visitors get only in an outage.
+ASK_FOR_COPY = {CRAWL_HEADER: "1"}
+# Apache believes this header of the LAN. Nobody has these addresses (RFC 5737).
+OFFICE_ADDRESS = "198.51.100.7"
+OFFICE, OUTSIDER = {"X-Forwarded-For": OFFICE_ADDRESS}, {"X-Forwarded-For": "203.0.113.9"}
 PASSWORD_FORM = re.compile(r"""name=["']post_password["']""")
 
 
@@ -77,14 +83,16 @@ def check_each_cache(caches: Caches, check: Callable[[WordPressClient], list[str
     assert_no_failures({name: check(reader) for name, reader in caches.connect().items()})
 
 
-def open_page(visitor: WordPressClient, path: str) -> requests.Response:
+def open_page(
+    visitor: WordPressClient, path: str, headers: Mapping[str, str] = MappingProxyType({})
+) -> requests.Response:
     """The response for a path, after redirects such as that to a permalink; only the visitor's cache is asked."""
-    reply = visitor.request("GET", path)
+    reply = visitor.request("GET", path, headers=headers)
     for _ in range(REDIRECTS_MAX):
         if not reply.is_redirect:
             break
         location = urlsplit(reply.headers["Location"])._replace(scheme="", netloc="", fragment="")
-        reply = visitor.request("GET", location.geturl())
+        reply = visitor.request("GET", location.geturl(), headers=headers)
     return reply
 
 
@@ -100,7 +108,7 @@ def await_stored(reader: WordPressClient, path: str, text: str = "") -> list[str
 
     def is_stored() -> bool:
         reader.session.cookies.clear()  # with a cookie of the last response, the cache would not say why
-        reply = open_page(reader, path)
+        reply = open_page(reader, path, ASK_FOR_COPY)
         label = read_cache_label(reply.headers)
         if not (reply.ok and label and label.result is CacheResult.HIT):
             raise NotYet(describe_source(reply))
@@ -136,7 +144,7 @@ def explain_uncached(reader: WordPressClient, path: str) -> str:
     """Why a page is not cached; empty if it is."""
     for _ in range(READS):
         reader.session.cookies.clear()
-        reply = open_page(reader, path)
+        reply = open_page(reader, path, ASK_FOR_COPY)
         if (label := read_cache_label(reply.headers)) and label.is_stored:
             return ""
     if label and label.result is CacheResult.BYPASS:
@@ -340,6 +348,88 @@ def post_stays_locked(caches: Caches, protected_post: ProtectedPost) -> None:
         if protected_post.text in page:
             return ["expected the form for the password, found the post's text"]
         return failure_unless(bool(PASSWORD_FORM.search(page)), f"expected the form, found {summarize_page(page)}")
+
+    check_each_cache(caches, check)
+
+
+@given("a page that shows what WordPress knows of its visitor", target_fixture="visitor_page")
+def write_visitor_page(caches: Caches, temporary_files: TemporaryFiles) -> str:
+    """It varies by country and asks `wp_is_mobile()`; returns its path."""
+    (script,) = temporary_files.write("/", (SCRIPTS / "visitor.php").read_text(), "index.php")
+    path = script.removesuffix("index.php")
+    reply = connect_reader(caches.environment).request("GET", path, headers={**OFFICE, **BYPASS_HEADERS})
+    assert reply.ok, f"expected the page of the test, found {describe_source(reply)}"
+    if (address := reply.json()["address"]) != OFFICE_ADDRESS:
+        raise NotTested(f"Apache takes a visitor for {address}: it believes only proxies with private addresses")
+    return path
+
+
+@when("a visitor with unusual headers is the first to open it through each cache", target_fixture="visitor_mark")
+def visit_with_marks(caches: Caches, visitor_page: str) -> str:
+    """Returns the text that each of these headers has."""
+    mark = secrets.token_hex(8)
+    names = ("User-Agent", "Accept", "Accept-Language", "Referer", f"X-{secrets.token_hex(4)}")
+    for reader in caches.connect().values():
+        reader.request("GET", visitor_page, headers={**OFFICE, **dict.fromkeys(names, mark)})
+    return mark
+
+
+@then("the stored page has neither those headers nor the address of a visitor or of the LAN")
+def copy_is_neutral(caches: Caches, visitor_page: str, visitor_mark: str) -> None:
+    """As another visitor gets it."""
+
+    def check(reader: WordPressClient) -> list[str]:
+        reply = reader.request("GET", visitor_page, headers=OUTSIDER)
+        if not ((label := read_cache_label(reply.headers)) and label.is_stored):
+            return [f"expected a stored page, found {describe_source(reply)}"]
+        page = reply.json()
+        leaked = [name for name, value in page["headers"].items() if visitor_mark in value]
+        return [
+            *failure_unless(not leaked, f"expected no header of the first visitor, found {', '.join(leaked)}"),
+            *failure_unless(
+                page["address"] == OUTSIDE_ADDRESS, f"expected the address {OUTSIDE_ADDRESS}, found {page['address']}"
+            ),
+        ]
+
+    check_each_cache(caches, check)
+
+
+@then("phones and desktops of two countries each get their own version of it from each cache")
+def variants_fit(caches: Caches, visitor_page: str) -> None:
+    """The second round gets stored pages."""
+    visitors = [(country, is_phone) for country in ("DE", "US") for is_phone in (True, False)]
+
+    def check(reader: WordPressClient) -> list[str]:
+        failures = []
+        for country, is_phone in visitors * 2:
+            headers = {"CF-IPCountry": country, "User-Agent": f"haproof ({'Mobile' if is_phone else 'X11'})"}
+            reply = reader.request("GET", visitor_page, headers=headers)
+            is_own = reply.ok and (reply.json()["country"], reply.json()["is_phone"]) == (country, is_phone)
+            visitor = f"a {'phone' if is_phone else 'desktop'} in {country}"
+            failures += failure_unless(is_own, f"expected the page for {visitor}, found another")
+        return list(dict.fromkeys(failures))
+
+    check_each_cache(caches, check)
+
+
+@given("a file that .htaccess opens only to the office", target_fixture="office_file")
+def write_office_file(temporary_files: TemporaryFiles) -> str:
+    """Apache serves it without PHP; returns its path."""
+    temporary_files.write("/wp-content/", f"Require ip {OFFICE_ADDRESS}\n", ".htaccess")
+    return temporary_files.write("/wp-content/", "salaries", "office.txt")[0]
+
+
+@then("the office gets the file from each cache, and an outsider after it does not")
+def only_office_gets_file(caches: Caches, office_file: str) -> None:
+    """In turn, twice."""
+
+    def check(reader: WordPressClient) -> list[str]:
+        failures = []
+        for who, headers, status in (("the office", OFFICE, 200), ("an outsider", OUTSIDER, 403)) * 2:
+            reply = reader.request("GET", office_file, headers=headers)
+            expected = f"expected status {status} for {who}"
+            failures += failure_unless(reply.status_code == status, f"{expected}, found {describe_source(reply)}")
+        return list(dict.fromkeys(failures))
 
     check_each_cache(caches, check)
 

@@ -2,18 +2,15 @@
 
 import random
 import string
-from ipaddress import ip_address
 
 import pytest
 
-from provisioning.page_cache import names
 from provisioning.page_cache.crawler import REASON_HEADER, STORED_BYTES_MAX
 from provisioning.php import read_files
-from tests.support.cached_site import BROWSER, Page, run_sites
+from tests.support.cached_site import Page, run_sites
 from tests.support.php_site import run_php
 
 CODE = "bin2hex(random_bytes(8))"
-ADDRESS = "explode(',', $_SERVER['HTTP_X_FORWARDED_FOR'])[0]"
 LOST_NODE = "$EZSQL_ERROR[] = ['query' => 'SELECT 1', 'error_str' => \"Got error 4009 'Cluster Failure' from NDB\"];"
 ARTICLE = "<html><body>article</body></html>"
 
@@ -44,7 +41,16 @@ def refresh(site, *visit):
 # What a visitor sends
 
 KEPT = ("User-Agent", "Accept", "Accept-Language", "CF-IPCountry", "X-Forwarded-For", "CF-Connecting-IP")
-OTHERS = (*names.WITHHELD_HEADERS, "Referer", "Accept-Encoding", "X-Forwarded-Proto", "If-None-Match", "Cache-Control")
+OTHERS = (
+    "Cookie",
+    "CF-Ray",
+    "X-Real-IP",
+    "Referer",
+    "Accept-Encoding",
+    "X-Forwarded-Proto",
+    "If-None-Match",
+    "Cache-Control",
+)
 OTHERS += ("X-Haproof-Own", "X-Haproof-Varies", "X-Haproof-Took", "X-Haproof-Vary-Accept", "X-Haproof-Edition")
 ECHOES = (
     "page($value);",
@@ -80,8 +86,6 @@ def test_no_visitor_gets_a_header_of_another(site, template, seed):
         name = rng.choice(rng.choice([KEPT, OTHERS, [f"X-{rng.getrandbits(24):x}"]]))
         path, key = f"/{number}/", "HTTP_" + name.upper().replace("-", "_")
         source = rng.choice([f"$_SERVER['{key}']", f"array_change_key_case(getallheaders())['{name.lower()}']"])
-        if name.startswith("X-Haproof-"):  # getallheaders() has the cache's own headers
-            source = f"$_SERVER['{key}']"
         (first, mark), (second, other_mark) = draw_value(rng, name), draw_value(rng, name)
         has_copy = rng.random() < 0.25
         if has_copy:
@@ -95,41 +99,6 @@ def test_no_visitor_gets_a_header_of_another(site, template, seed):
             stored += reply.headers["X-Cache"] == "hit"
             assert mark == other_mark or mark not in f"{reply.headers}{reply.text}", (name, first, code, has_copy)
     assert min(echoed, stored) > 5
-
-
-def test_wordpress_gets_only_the_headers_of_a_short_list(site, template):
-    site.wordpress = template("page(implode(' ', preg_grep('/^HTTP_/', array_keys($_SERVER))));")
-    sent = dict.fromkeys(("Referer", "CF-Ray", "X-Real-IP", "X-Unheard-Of", "X-Haproof-Own", "Accept-Language"), "1")
-    expected = "ACCEPT ACCEPT_ENCODING ACCEPT_LANGUAGE CONNECTION HOST USER_AGENT"
-    expected += " X_FORWARDED_FOR X_FORWARDED_PROTO X_HAPROOF_STEP"
-    text = site.get("/", sent).text.removeprefix("<html><body>").removesuffix("</body></html>")
-    assert sorted(text.replace("HTTP_", "").split()) == expected.split()
-    assert "HTTP_X_UNHEARD_OF" in site.get("/", {**sent, "Cookie": "unknown=1"}).text
-
-
-@pytest.mark.parametrize("address", ["198.51.100.77", "2001:DB8:0::7"])
-@pytest.mark.parametrize(
-    "form",
-    ["%s", "md5(%s)", "urlencode(json_encode([%s]))", "base64_encode(%s)", "urlencode(%s)", "inet_ntop(inet_pton(%s))"],
-)
-def test_page_with_the_address_of_its_visitor_is_not_stored(site, template, address, form):
-    site.wordpress = template(f"page({form % ADDRESS});")
-    replies = [site.get("/", {"X-Forwarded-For": address}) for _ in range(2)]
-    assert [reply.headers[REASON_HEADER] for reply in replies] == ["contains the visitor's address"] * 2
-
-
-def test_page_is_stored_if_it_only_resembles_its_visitor(site, template):
-    """The probes of drills call themselves haproof, as do their posts."""
-    site.wordpress = template("page('10.0.0.100 110.0.0.1 haproof document en-US it ' . $_SERVER['HTTP_HOST']);")
-    visitor = {"X-Forwarded-For": "10.0.0.1", "User-Agent": "haproof", "Sec-Fetch-Dest": "document", "X-On": "it"}
-    site.get("/", {**visitor, "CF-IPCountry": "IT", "Accept-Language": "en", "X-Site": site.host})
-    assert site.get().headers["X-Cache"] == "hit"
-
-
-def test_firewall_plugin_sees_the_address_also_when_a_copy_is_renewed(site, template):
-    site.wordpress = template(f"ip2long({ADDRESS}) % 2 || http_response_code(403); page('');")
-    even = {"X-Forwarded-For": str(ip_address(BROWSER["X-Forwarded-For"]) + 1)}
-    assert [site.get("/", even).status, site.get().status, refresh(site, "/", even).status] == [403, 200, 403]
 
 
 @pytest.mark.parametrize("header", ["CF-IPCountry", "Accept-Language"])
@@ -154,20 +123,14 @@ def test_copy_is_renewed_without_what_it_does_not_vary_by(site):
 def test_page_that_starts_to_vary_has_the_language_of_each(site):
     site.get()
     site.wordpress = lambda request: Page(request.headers.get("Accept-Language", "en"), headers={"Vary": KEPT[2]})
-    refresh(site, "/", {"Accept-Language": "de"})
+    assert refresh(site, "/", {"Accept-Language": "de"}).text == "de"
     assert [site.get("/", who).text for who in ({}, {"Accept-Language": "fr"})] == ["en", "fr"]
 
 
-def test_page_that_varies_by_a_withheld_header_has_one_copy(site):
-    site.wordpress = lambda _: Page(headers={"Vary": "Referer, Sec-CH-UA-Mobile"})
-    replies = [site.get("/", {"Referer": name, "Sec-CH-UA-Mobile": name}) for name in "ab"]
-    assert (len(site.requests), replies[1].headers["Vary"]) == (1, "Referer, Sec-CH-UA-Mobile")
-
-
-def test_file_learns_only_that_the_site_has_linked_to_it(site):
-    site.wordpress = lambda request: Page(request.headers.get("Referer", "none"))
-    assert site.get("/wp-content/a.png", {"Referer": f"https://{site.host}/?s=word"}).text == f"https://{site.host}/"
-    assert site.get("/wp-content/b.png", {"Referer": "https://other.example/"}).text == "none"
+def test_file_that_needs_a_link_of_the_site_is_not_opened_to_other_sites(site):
+    site.wordpress = lambda request: Page() if site.host in request.headers.get("Referer", "") else Page("no", 403)
+    referrers = (f"https://{site.host}/?s=word", "https://other.example/")
+    assert [site.get("/wp-content/a.png", {"Referer": one}).text for one in referrers] == ["public", "no"]
 
 
 @pytest.mark.parametrize(
@@ -176,8 +139,6 @@ def test_file_learns_only_that_the_site_has_linked_to_it(site):
         ("Accept", "text/markdown", "text/markdown"),
         ("Accept", "text/html, text/markdown", "text/html"),
         ("Accept", "application/activity+json", "application/activity+json"),
-        ("Accept", "*/*", "application/json"),
-        ("User-Agent", "somebot", "text/markdown"),
         ("X-Requested-With", "XMLHttpRequest", "text/html"),
     ],
 )

@@ -109,7 +109,7 @@ def test_withdrawal_removes_and_counts_all_addresses_and_variants(site, url, hea
     site.wordpress = lambda _: Page("secret", headers={**headers, "Vary": "User-Agent"})
     visits = [(path, who) for path in ("/caf%C3%A9/", "/caf%c3%a9/2/", "/?p=5") for who in ({}, PHONE)]
     assert {site.get(*visit).text for visit in visits} == {"secret"}
-    assert [site.withdraw(url), site.withdraw(url)] == ["6", "0"]
+    assert [site.withdraw(url), site.withdraw(url)] == ["9", "0"]  # with those of the neutral browser
     site.fail()
     assert {site.get(*visit).text for visit in visits} == {"error"}
     assert site.get("/other/").text == "public"
@@ -182,7 +182,7 @@ def test_known_outage_sends_no_guest_to_wordpress_but_videos(site):
     with site.failing_probes("checked"):
         assert [site.get(path, CONSENT).status for path in ("/", "/wp-content/uploads/a.mp4")] == [200, 200]
     assert [request.path for request in site.requests] == ["/", "/wp-content/uploads/a.mp4"]
-    assert {request.headers["X-Forwarded-For"] for request in site.requests} == {"203.0.113.9, 127.0.0.1"}
+    assert site.requests[1].headers["X-Forwarded-For"] == "203.0.113.9, 127.0.0.1"
 
 
 def test_copies_of_the_crawler_fit_browsers_and_nobody_else(site):
@@ -226,12 +226,13 @@ def test_readers_share_one_fetch_of_a_changed_page(site):
         assert (site.crowd(30), len(site.requests)) == ({"new"}, 2)
 
 
-@pytest.mark.parametrize("status", [429, 500])
-def test_copy_outlasts_a_failed_refresh(site, status):
+@pytest.mark.parametrize(("status", "requests"), [(429, 12), (500, 2)])
+def test_copy_outlasts_a_failed_refresh(site, status, requests):
+    """Status 429 may be meant only for the neutral address, so each reader asks too."""
     site.get()
     site.wordpress = lambda _: Page("no", status)
     with site.failing_probes("edition"):
-        assert (site.crowd(10), len(site.requests)) == ({"public"}, 2)
+        assert (site.crowd(10), len(site.requests)) == ({"public"}, requests)
 
 
 def test_reload_keeps_the_copies_and_only_the_new_rules():

@@ -88,12 +88,13 @@ def test_personal_responses_are_not_stored_and_keep_their_headers():
     for number, header in enumerate(headers):
         kept = ['http.{} == "{}"'.format(*header.split(": "))]
         steps += [visit(f"/{number}", label="miss", body=body, gets=kept) for body in ("mine", "yours")]
-        replies += [reply(body, header, "Surrogate-Control: max-age=60") for body in ("mine", "yours")]
+        replies += [reply("neutral", header, "Surrogate-Control: max-age=60")]
+        replies += [bypassed(body, header) for body in ("mine", "yours")]
     for status in (302, 403, 404, 410, 500):
         steps += [visit(f"/{status}", label="miss", status=status)] * 2
-        replies += [reply(status=status)] * 2
+        replies += [reply(status=500)] * 2 if status == 500 else [reply(status=status), *[bypassed(status=status)] * 2]
     steps += [visit("/second", label="miss")] * 2
-    replies += [reply("page", "Cache-Control: public", "Cache-Control: private")] * 2
+    replies += [reply("neutral", "Cache-Control: public", "Cache-Control: private"), bypassed(), bypassed()]
     run_script(*steps, replies=replies)
 
 
@@ -213,14 +214,14 @@ def test_old_page_outlasts_failures_of_wordpress(failures):
 
 def test_readers_of_an_old_page_do_not_add_to_the_work_of_a_busy_wordpress():
     """They come for longer than one gate lasts. Then the one fetch finds the page withdrawn."""
-    is_released, gone = "barrier b1 sync", reply("gone", status=404)
+    is_released, gone = "barrier b1 sync", bypassed("gone", status=404)
     run_script(
         visit(label="miss"),
         "delay 2.1",
         *[visit(label="stale"), "delay 0.2"] * 15,
         count("backend_req", 3),  # with that of the gate
         is_released,
-        count("beresp_uncacheable", 1),
+        count("bans_added", 3),  # Varnish starts with one; the status and the refusal add one each
         visit(label="miss", status=404, body="gone"),
         replies=[reply(), f"rxreq\n{is_released}\ntxresp -status 404 -body gone", gone],
         before="barrier b1 cond 2",
@@ -341,9 +342,10 @@ def test_two_shoppers_and_a_reader_share_no_cart():
         *(visit("/basket/", f"Cookie: wp_woocommerce_session_a={who}", label="bypass", body=who) for who in "ab"),
         visit("/basket/", label="miss", body="empty", gets=["http.Set-Cookie == <undef>"]),
         replies=[
-            reply("new session", "Set-Cookie: wp_woocommerce_session_a=a"),
+            reply("neutral", "Set-Cookie: wp_woocommerce_session_a=neutral"),
+            bypassed("new session", "Set-Cookie: wp_woocommerce_session_a=a"),
             *(bypassed(who) for who in "ab"),
-            reply("empty", private),
+            bypassed("empty", private),
         ],
     )
 
@@ -360,7 +362,7 @@ def test_draft_stays_forbidden_after_a_read_with_a_password():
     run_script(
         visit("/api/wp/v2/posts/5", "Authorization: Basic YTpi", label="bypass", body="draft"),
         visit("/api/wp/v2/posts/5", label="miss", status=401),
-        replies=[bypassed("draft", "Cache-Control: public, max-age=60"), reply(status=401)],
+        replies=[bypassed("draft", "Cache-Control: public, max-age=60"), reply(status=401), bypassed(status=401)],
     )
 
 
@@ -378,12 +380,17 @@ def test_unpublished_page_is_gone_and_does_not_return_in_an_outage(status, heade
     """See https://github.com/roots/trellis/issues/1551."""
     run_script(
         visit(label="miss"),
-        TOO_OLD,
+        "delay 0.5",
         visit(label="miss", status=status, body="gone"),
-        TOO_OLD,
+        "delay 0.5",
         visit(label="miss", status=500, body="down"),
-        replies=[reply(), *[reply("gone", header, status=status)] * 2, reply("down", status=500)],
-        **SHORT,
+        replies=[
+            reply(),
+            *(one("gone", header, status=status) for one in (reply, bypassed)),
+            reply("down", status=500),
+        ],
+        lifetime_s=0.3,
+        grace_s=0.1,
     )
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from certificate.tolerances import RESPONSE_MAX_S
 from common.page_cache import GRACE_S, LIFETIME_S
+from provisioning.page_cache.crawler import OUTSIDE_ADDRESS
 from tests.support.cached_site import MIB, Page, run_sites
 
 pytestmark = pytest.mark.waits
@@ -53,6 +54,23 @@ def test_guest_does_not_wait_for_a_hanging_wordpress(site):
     site.get()
     site.slow_down(5, "late")
     assert site.get("/", CONSENT).text == "public"
+
+
+def test_browser_without_a_copy_does_not_wait_for_a_hanging_wordpress(site):
+    site.wordpress = lambda _: Page(headers={"Vary": "User-Agent"})
+    site.crawl()
+    site.slow_down(9, "late")
+    began_s = time.monotonic()
+    assert (site.crowd(10), time.monotonic() - began_s < 5) == ({"public"}, True)
+
+
+def test_readers_see_a_change_although_a_slow_firewall_has_blocked_the_neutral_address(old_site):
+    def wordpress(request):
+        time.sleep(0.7)
+        return Page("blocked", 503) if request.headers["X-Forwarded-For"] == OUTSIDE_ADDRESS else Page("new")
+
+    old_site.wordpress = wordpress
+    assert (old_site.crowd(20), len(old_site.requests)) == ({"new"}, 21)
 
 
 def test_guest_of_a_slow_site_gets_their_own_page(site):

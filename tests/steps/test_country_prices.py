@@ -1,7 +1,6 @@
 """The warning of `haproof check` about prices that depend on the visitor's country."""
 
 from itertools import count
-from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -18,11 +17,10 @@ def create_site():
         yield create
 
 
-def list_warnings(site, reason="", *, has_geolocation=False):
+def list_warnings(site, reason=""):
     outlook, reader = Outlook(), WordPressClient(f"http://127.0.0.1:{site.varnish.inside}", site.host)
-    shell = SimpleNamespace(run_php=lambda _: has_geolocation)
     with mock.patch.object(country_prices, "connect_reader", return_value=reader):
-        country_prices.compare_prices(None, {"/plums/": reason}, shell, outlook)
+        country_prices.compare_prices(None, {"/plums/": reason}, outlook)
     return [warning.text for warning in outlook.warnings]
 
 
@@ -48,8 +46,3 @@ def test_prices_that_vary_properly_or_not_by_country_are_no_reason_to_warn(creat
     ):
         site.wordpress = wordpress
         assert list_warnings(site) == []
-
-
-def test_geolocation_of_woocommerce_is_named(create_site):
-    (warning,) = list_warnings(create_site(), has_geolocation=True)
-    assert "Geolocate (with page caching support)" in warning
