@@ -18,7 +18,7 @@ ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link se
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 LAB_PACKAGES := $(shell cat lab/packages.txt) python3-venv
 # What only tests need: a browser, virtual machines, PHP with a database, promtool, varnishtest and rsync.
-TEST_PACKAGES := rsync chromium genisoimage qemu-system-x86 mariadb-server php-cli php-mbstring php-mysql php-xml prometheus varnish
+TEST_PACKAGES := rsync chromium genisoimage qemu-system-x86 mariadb-server php-cli php-mbstring php-mysql php-xml prometheus varnish varnish-modules
 # Debian starts mail, database, metrics and cache servers with their packages; only the lab and the tests need them, and start their own.
 define install_missing
 @missing=$$(for p in $(1); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \
