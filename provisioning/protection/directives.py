@@ -46,7 +46,7 @@ HARMLESS_ELSEWHERE = re.compile(
 HANDLERS = ("addhandler", "addtype", "sethandler", "forcetype")
 PHP_HANDLER = re.compile(r"php|fcgi|proxy:")
 PHP_ENDING = re.compile(r"\.?ph(?:p[\ds]*|tml?|t|ar)")
-STATIC_HANDLERS = ("none", "default-handler", "cgi-script", "type-map")
+STATIC_HANDLERS = ("none", "default-handler", "type-map")
 ADDRESSES = r"(?: [\d.:/a-f]*[.:][\d.:/a-f]*)+"
 ACCESS = {
     Effect.SUPPORTS: r"order deny,allow|satisfy (?:any|all)|rewriteengine on|rewriteoptions .*|authtype none",
@@ -113,6 +113,6 @@ def _classify_handler(directive: Directive, *, for_php: bool) -> Effect:
         if all(map(PHP_ENDING.fullmatch, endings)) if endings else for_php:
             return Effect.OBSOLETE
         raise Unportable("it runs other files as PHP, whose code visitors could download")
-    if directive.name.endswith("type") or handler in STATIC_HANDLERS:
+    if directive.name.endswith("type") or handler in STATIC_HANDLERS or (handler == "cgi-script" and endings):
         return Effect.HARMLESS
     raise Unportable(UNKNOWN)

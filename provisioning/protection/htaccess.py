@@ -40,6 +40,7 @@ FOR_FILES = ("<files", "<filesmatch")
 ALL_FILES = re.compile(r"\*|(?:~ )?\^?\.[*+]?\$?")
 PHP_FILES = re.compile(r"(?!.*(?<!p)html?\b).*ph[p(].*")
 GROUPS = ("<limit", "<limitexcept", "<requireall", "<requireany")
+ACCESS = {Effect.GUARDS, Effect.OPENS}
 QUOTE_LENGTH_MAX = 100
 
 
@@ -47,7 +48,8 @@ QUOTE_LENGTH_MAX = 100
 class AccessFile:
     """The `content` for the new site; `guards` are its rules that may protect files.
 
-    `is_closed`: it refuses all files of its folder. `is_opened`: it grants them all.
+    `is_closed`: it refuses all files of its folder. `is_opened`: it grants them all. Files with `script_endings` were
+    programs, which the old server ran or refused.
     """
 
     content: bytes = b""
@@ -57,6 +59,7 @@ class AccessFile:
     is_closed: bool = False
     is_opened: bool = False
     refuses_links: bool = False
+    script_endings: set[str] = field(default_factory=set)
 
 
 @dataclass(frozen=True)
@@ -156,6 +159,8 @@ class _Translation:
             self._closing.add(directive.lines[0])
         self._effects[directive.lines[0]] = effect
         self.file.refuses_links |= refuses_links(directive)
+        if directive.name == "addhandler" and directive.arguments.startswith("cgi-script"):
+            self.file.script_endings.update(f".{ending.lower().lstrip('.')}" for ending in directive.words[1:])
 
     def select(self, directives: list[Directive], place: _Place, *, is_active: bool) -> None:
         """Disable lines; `is_active`: the replicas' Apache reads these directives."""
@@ -174,13 +179,13 @@ class _Translation:
     def _select_section(self, section: Directive, siblings: list[Directive], place: _Place, *, is_active: bool) -> None:
         effects = self._list_effects(section)
         if section.name not in (*CONDITIONS, *FOR_FILES, *GROUPS):
-            if effects & {Effect.GUARDS, Effect.OPENS}:
+            if effects & ACCESS:
                 self._refuse(section, UNKNOWN)
             self.file.disabled_lines.update(line for one in section.walk() for line in one.lines if is_active)
             return
         if section.name in CONDITIONS and is_active and not _holds(section):
             others = [one for one in siblings if _is_alternative(one, section)]
-            if Effect.GUARDS not in effects or any(Effect.GUARDS in self._list_effects(one) for one in others):
+            if Effect.GUARDS not in effects or any(ACCESS & self._list_effects(one) for one in others):
                 is_active = False
             elif Effect.OPENS in effects and not self._is_self_contained(section):
                 self._refuse(section, "the replicas' Apache would skip these rules")
@@ -191,7 +196,8 @@ class _Translation:
     def _is_self_contained(self, section: Directive) -> bool:
         """Whether no other rule protects anything, which this section's exceptions could undo."""
         own = {one.lines[0] for one in section.walk()}
-        return all(line in own for line, effect in self._effects.items() if effect is Effect.GUARDS)
+        guards = {line for line, effect in self._effects.items() if effect is Effect.GUARDS}
+        return self.is_root and guards <= own
 
     def _list_effects(self, section: Directive) -> set[Effect | None]:
         return {self._effects.get(one.lines[0]) for one in section.walk()}

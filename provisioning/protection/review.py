@@ -41,6 +41,7 @@ class Review:
         for link in self.links:
             if any(file.refuses_links for file in self._list_rules_above(link)) and not self._is_closed(link):
                 yield f"{link} is a link, which the Options of a {NAME} kept Apache from following; delete it"
+        yield from self._list_scripts()
         yield from self._list_other_servers()
         yield from self._list_private_files()
 
@@ -74,6 +75,12 @@ class Review:
 
     def _is_refused(self, name: str) -> bool:
         return any(pattern.search(f"/{name}") for pattern in self.refused_paths)
+
+    def _list_scripts(self) -> Iterator[str]:
+        endings = tuple({ending for file in self.rules.values() for ending in file.script_endings} - {".php", ".phtml"})
+        for name in (name for name in self.entries if name.lower().endswith(endings) and not self._is_closed(name)):
+            if any(name.lower().endswith(tuple(file.script_endings)) for file in self._list_rules_above(name)):
+                yield f"{name} was a CGI script by a {NAME}, and visitors could download it"
 
     def _list_other_servers(self) -> Iterator[str]:
         # Plugins bring examples for nginx, and close their folders for all servers alike.

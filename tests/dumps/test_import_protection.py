@@ -98,6 +98,11 @@ KEPT = {
     "folder, only Apache 2.2": {INNER: f"<IfModule !mod_authz_core.c>\n{DENY_22}</IfModule>"},
     "folder, by version": {INNER: f"<IfVersion < 2.4>\n{DENY_22}</IfVersion>"},
     "folder, mod_access": {INNER: f"<IfModule mod_access.c>\n{DENY_22}</IfModule>"},
+    "folder above one that Apache 2.2 opened": {
+        "wp-content/uploads/.htaccess": f"<Files *.pdf>\n{DENY_22}</Files>",
+        INNER: "<IfModule !mod_authz_core.c>\n<Files *.pdf>\nOrder allow,deny\nAllow from all\n</Files>\n</IfModule>\n"
+        "<IfModule mod_authz_core.c>\nRequire all granted\n</IfModule>",
+    },
     "folder, old Mac's text": {INNER: "# members\rDeny from all\r"},
     "folder, also for IIS": {INNER: DENY_24, f"{FOLDER}/web.config": "<configuration><deny/></configuration>"},
     "folder with a missing module": {
@@ -123,6 +128,10 @@ REFUSED = {
     "line 1: Deny": {INNER: "Deny\xa0from all"},
     'line 1: <If "-R': {ROOT: f"<If \"-R '10.0.0.0/8'\">\n<Files a>\n{DENY_24}</Files>\n</If>"},
     "whose code visitors could download": {ROOT: "AddType application/x-httpd-php .html"},
+    "RewriteRule (.*) https://login.example/$1": {
+        INNER: "RewriteCond %{HTTP_HOST} old\nRewriteRule (.*) https://login.example/$1"
+    },
+    "contract.pdf was a CGI script": {INNER: "AddHandler cgi-script .php .pdf\nOptions -ExecCGI"},
     "a jump, that would change": {ROOT: f"RewriteRule a - [S=1]\nRewriteRule .* - [E=A:b]\n{GUARD}"},
     "line 1: <Files a>: its other tag is missing": {INNER: "<Files a>"},
     "not a text in UTF-8": {ROOT: GUARD.encode("utf-16-le").decode()},
@@ -178,7 +187,7 @@ def test_protection_is_kept(tmp_path, visit, name):
 
 @pytest.mark.parametrize("name", [ROOT, INNER])
 def test_harmless_blocks_are_accepted_and_break_nothing(tmp_path, visit, name):
-    rules = HARMLESS + WORDPRESS if name == ROOT else HARMLESS
+    rules = HARMLESS + WORDPRESS if name == ROOT else re.sub(r"https\S*example", "https://%{HTTP_HOST}", HARMLESS)
     assert visit(unpack(create_site(tmp_path, {name: rules}))) == ((200, b"for members"), (200, b"logo"))
 
 
