@@ -34,7 +34,9 @@ class Site(Section):
     ca: Annotated[str | None, Field(description="CA file for its certificate; the system's CAs if absent")] = None
     user: Annotated[str | None, Field(min_length=1, description="a WordPress author made for drills")] = None
     application_password: Annotated[SecretRef | None, Field(description="an application password of `user`")] = None
-    password: Annotated[SecretRef | None, Field(description="the login password of `user`, without HTTPS")] = None
+    password: Annotated[
+        SecretRef | None, Field(description="the login password of `user`, for a site without HTTPS")
+    ] = None
     workload: Annotated[
         str | None, Field(description="`NAMESPACE/deployment/NAME`, if no route of `url` leads to it")
     ] = None

@@ -27,7 +27,10 @@ class WordPress(Section):
     vip: Annotated[IPv4Address, Field(description="virtual IP address of the site (VIP), from `metallb.range`")]
     vip_clients: Annotated[
         tuple[IPv4Network, ...],
-        Field(description="networks that can reach the VIP; all if empty", examples=[["172.31.0.0/24"]]),
+        Field(
+            description="networks that can reach the VIP, and so wp-admin without Access; all if empty",
+            examples=[["172.31.0.0/24"]],
+        ),
     ] = ()
     internet_access: Annotated[
         bool,

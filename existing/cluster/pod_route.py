@@ -44,7 +44,7 @@ class PodRoute(BaseModel, frozen=True, extra="forbid"):
 
     @contextmanager
     def connect(self) -> Iterator[socket.socket]:
-        """As in `Route`."""
+        """A connection for one request; raises NoRoute."""
         try:
             with self._find_port().connect() as connection:
                 yield connection

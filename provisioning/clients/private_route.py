@@ -61,7 +61,7 @@ class SshRoute(BaseModel, frozen=True, extra="forbid"):
 
     @contextmanager
     def connect(self) -> Iterator[socket.socket]:
-        """As in `Route`."""
+        """A connection for one request; raises NoRoute."""
         with ExitStack() as stack:
             waiting, errors = [], {}
             for name, command in self.commands.items():
@@ -92,8 +92,8 @@ class RouteAdapter(HTTPAdapter):
         super().__init__()
         self._route = route
 
-    def send(self, request: requests.PreparedRequest, *_: Any, **options: Any) -> requests.Response:  # type: ignore[override]
-        """As in requests; the response is read whole."""
+    def send(self, request: requests.PreparedRequest, *_: Any, **options: Any) -> requests.Response:
+        """As in requests; the response is read whole. Raises Timeout and ConnectionError."""
         url = urlsplit(str(request.url))
         connection = HTTPConnection(str(url.hostname), url.port, timeout=options["timeout"])
         connection.auto_open = False

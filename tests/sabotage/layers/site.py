@@ -225,7 +225,7 @@ def install_plugin(plugin: str) -> TargetChange:
     return combine_changes(restart_replicas_at_the_end, apply)
 
 
-# With `edge.public_forms`, the site has a second defence: it refuses staff who have not passed Access.
+# The site has a second defence: it refuses staff who have not passed Access.
 ACCEPT_PASSWORDS = 'remove_all_filters("check_password"); remove_all_filters("authenticate", PHP_INT_MAX);'
 EMPTY_DIR = (
     '{"volumes": [{"name": "own", "emptyDir": {}}], "containers": [{"name": "wordpress", "volumeMounts": '
