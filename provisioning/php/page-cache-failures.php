@@ -6,6 +6,7 @@ namespace Haproof\PageCache;
 // Errors of a database in trouble. Many sites have a query that always fails, and their pages must still be renewed.
 const DATABASE_TROUBLE = '/\bNDB|Got (temporary )?error|Cluster Failure|gone away|(Lost|Too many) connection|Deadlock'
     . "|Lock wait|Can't (connect|lock)|shutdown|interrupted|crashed|_(posts|postmeta|options|terms)' doesn't exist/i";
+const DATABASE_ERROR_PAGES = ['bail', 'dead_db', 'is_blog_installed']; // functions of WordPress
 const FATAL_ERRORS = [E_ERROR, E_PARSE, E_CORE_ERROR, E_COMPILE_ERROR, E_USER_ERROR, E_RECOVERABLE_ERROR];
 
 /** Tells the cache if PHP or a query has failed. After a failed query, WordPress says that nothing was found. */
@@ -16,6 +17,21 @@ function report_failure(): void
     } elseif (has_failed_read()) {
         header('X-Haproof-Failure: has a failed query');
     }
+}
+
+/**
+ * Filters `wp_die_handler`. A plugin that turns a visitor away with wp_die() gets status 500 unless it names another.
+ *
+ * WordPress calls that function too, after a fatal error and without a database.
+ */
+function report_denial($handler)
+{
+    $callers = array_column(debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS), 'function');
+    $is_failure = array_intersect($callers, DATABASE_ERROR_PAGES) || has_fatal_error() || has_failed_read();
+    if (!$is_failure && !headers_sent()) {
+        header('X-Haproof-Denial: yes');
+    }
+    return $handler;
 }
 
 function has_fatal_error(): bool

@@ -45,6 +45,7 @@ final class Verdict
         // A plugin may have closed all buffers.
         add_hook('template_redirect', fn() => $verdict->start_buffer(), PHP_INT_MIN, 0);
         add_hook('wp_footer', fn() => $verdict->has_footer = true, PHP_INT_MAX, 0);
+        add_hook('wp_die_handler', __NAMESPACE__ . '\report_denial');
         foreach (REFUSING_ACTIONS as $action) {
             add_hook($action, fn() => $verdict->refusal = "runs the action $action", 10, 0);
         }
@@ -134,7 +135,7 @@ final class Verdict
         $is_whole = is_whole($body, $content_type, $this->has_footer);
         if ($is_whole) {
             header('X-Haproof-Whole: yes');
-        } elseif ($is_whole === false || $this->has_whole_copy) {
+        } elseif ($is_whole === false || $this->has_whole_copy || trim($body) === '') {
             header('X-Haproof-Cut-Off: yes');
         }
     }

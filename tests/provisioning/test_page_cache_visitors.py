@@ -190,6 +190,25 @@ def test_blocked_neutral_address_freezes_no_page_and_leaves_its_copy_for_an_outa
     assert site.get().text == "open again"
 
 
+IF_NEUTRAL = f"if ($_SERVER['HTTP_X_FORWARDED_FOR'] === '{OUTSIDE_ADDRESS}')"
+WP_DIE = "apply_filters('wp_die_handler'); http_response_code(500); exit('no');"
+
+
+@pytest.mark.parametrize("code", [WP_DIE, "throw new Exception('unknown address');", "exit;", "exit('<html>');"])
+def test_plugin_that_stops_at_the_neutral_address_locks_nobody_out(site, template, code):
+    site.wordpress = template(f"{IF_NEUTRAL} {{ {code} }} page('mine');")
+    assert read_texts(site, OFFICE, OUTSIDE) == ["mine"] * 2
+
+
+@pytest.mark.parametrize(("caller", "text"), [("deny", "new"), ("dead_db", "old")])
+def test_wp_die_of_a_plugin_is_a_refusal_and_that_for_the_database_an_outage(short_site, template, caller, text):
+    short_site.wordpress = template("page('old');")
+    short_site.get()
+    short_site.wordpress = template(f"function {caller}() {{ {WP_DIE} }} {IF_NEUTRAL} {caller}(); page('new');")
+    time.sleep(OLD_S)
+    assert read_texts(short_site, OFFICE) == [text]
+
+
 def test_block_that_follows_an_outage_freezes_no_page(short_site):
     """Readers who keep coming keep the gate of the outage open."""
     site = short_site
