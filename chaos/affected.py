@@ -44,7 +44,8 @@ ACTIONS: Mapping[Sequence[str], Sequence[str]] = {
         *("earlier commands ended", "package keys checked", "template", "worker labels", "title and administrator"),
         *("database and its user", "former passwords and accounts", "WordPress patched", "site begun", "site finished"),
         *("public host named", "administration guarded", "public forms opened", "public forms closed"),
-        *("public host during the change", "site backed up", "backups declared", "machine backups declared"),
+        *("public host during the change", "backups declared", "machine backups declared"),
+        *("site backed up", "removed SQL nodes backed up"),
     ),
 }
 FIRST_BUILD = ("first control plane", "site installed")

@@ -40,7 +40,7 @@ from provisioning.actions.updates import SitePatched
 from provisioning.actions.upgrade import KubernetesUpgraded
 from provisioning.backup.declared import BackupsDeclared, BackupsStopped
 from provisioning.backup.machines import MachineBackupsDeclared
-from provisioning.backup.precaution import EditsBackedUp, Precaution
+from provisioning.backup.precaution import EndpointMoveBackedUp, FormerNodesBackedUp, Precaution
 from provisioning.backup.rebuild import LocalTablesListed, RestoreBegun, RestoreRecord, SiteRestored, SiteSource
 from provisioning.clients.cloudflare import Account
 from provisioning.clients.kubernetes import Cluster
@@ -129,11 +129,12 @@ def create_actions(
         NameServersApplied(survey),
         *((RestoreBegun(restore),) if restore else ()),
         prepared,
-        EditsBackedUp(survey),
+        FormerNodesBackedUp(survey),
         ndb,
         DatabaseDeclared(database, survey.running),
         ControlPlaneInitialised(kubeadm),
         api,
+        EndpointMoveBackedUp(survey),
         ControlPlaneConfigured(kubeadm, cluster, survey.recorded),
         ManifestApplied(
             cluster,

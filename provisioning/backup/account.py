@@ -25,12 +25,10 @@ def derive_password(environment: Environment) -> str:
 def list_account_changes(node: Database) -> Iterator[tuple[str, str]]:
     """Each difference on an SQL node, with the SQL that removes it. The SQL contains the password."""
     environment, site = node.environment, node.site
-    marks = dict(
-        node.query(
-            f"SELECT host, COALESCE(user_attributes->>'$.metadata.{ATTRIBUTE}', '-') FROM mysql.user "
-            f"WHERE user = '{USER}'"
-        )
+    rows = node.query(
+        f"SELECT host, COALESCE(user_attributes->>'$.metadata.{ATTRIBUTE}', '-') FROM mysql.user WHERE user = '{USER}'"
     )
+    marks = {row[0]: row[1] for row in rows}
     for host in marks:
         if host != site.database_clients or not environment.backup:
             account = f"'{USER}'@{quote_sql(host)}"

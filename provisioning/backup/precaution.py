@@ -62,14 +62,14 @@ class Precaution:
 
 
 @dataclass(frozen=True)
-class EditsBackedUp:
-    """Backs up the site before the edits that later actions begin: a new endpoint, and one SQL node less.
+class FormerNodesBackedUp:
+    """Backs up the site with the SQL nodes that this build removes.
 
     It comes before the restart of NDB's management servers, after which a removed SQL node cannot read NDB's tables.
     """
 
     survey: Survey
-    name: str = "site backed up"
+    name: str = "removed SQL nodes backed up"
 
     def _list_former_nodes(self) -> list[Machine]:
         """The SQL nodes that work, and are no longer in the file. The disk of one that is down stays as it is."""
@@ -88,20 +88,36 @@ class EditsBackedUp:
                     nodes += [machine] if Database(environment, survey.shell, machine).ready() else []
         return nodes
 
-    def _moves_endpoint(self) -> bool:
-        """Whether kubelets reach the API by the name of a machine, and the file has a virtual address."""
-        environment = self.survey.environment
-        names = {machine.name for machine in environment.with_role(Role.CONTROL_PLANE)}
-        disks = self.survey.contents.values()
-        return bool(environment.kubernetes.virtual_address) and any(disk.first("endpoint") in names for disk in disks)
-
     def pending(self) -> Sequence[str]:
-        """The backup, and a line for each of these edits."""
-        self.survey.read()
-        edits = [f"the removal of {machine.name}" for machine in self._list_former_nodes()]
-        edits += ["the move of the Kubernetes API to a virtual address"] if self._moves_endpoint() else []
-        return Precaution(self.survey).plan([f"there is no way back from {edit}" for edit in edits])
+        """The backup, and a line for each such node."""
+        lines = [f"there is no way back from the removal of {node.name}" for node in self._list_former_nodes()]
+        return Precaution(self.survey).plan(lines)
 
     def apply(self) -> None:
         """Raises ActionFailed."""
         Precaution(self.survey).back_up(self._list_former_nodes())
+
+
+@dataclass(frozen=True)
+class EndpointMoveBackedUp:
+    """Backs up the site before the Kubernetes API moves from a machine's name to a virtual address.
+
+    It comes after the actions that start the database, which an interrupted build may have left stopped.
+    """
+
+    survey: Survey
+    name: str = "site backed up"
+
+    def pending(self) -> Sequence[str]:
+        """The backup and its reason, while a kubelet has the former endpoint."""
+        environment = self.survey.environment
+        self.survey.read()
+        names = {machine.name for machine in environment.with_role(Role.CONTROL_PLANE)}
+        has_name = any(disk.first("endpoint") in names for disk in self.survey.contents.values())
+        if not (environment.kubernetes.virtual_address and has_name):
+            return []
+        return Precaution(self.survey).plan(["there is no way back from a virtual address for the Kubernetes API"])
+
+    def apply(self) -> None:
+        """Raises ActionFailed."""
+        Precaution(self.survey).back_up()

@@ -10,7 +10,7 @@ from environments.secret import SecretRef
 from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import Database
 from provisioning.backup import precaution
-from provisioning.backup.precaution import EditsBackedUp, Precaution
+from provisioning.backup.precaution import EndpointMoveBackedUp, FormerNodesBackedUp, Precaution
 from provisioning.backup.settings import FOLDER, UNIT
 from provisioning.clients.proxmox import Vm
 from provisioning.target.survey import parse
@@ -74,12 +74,12 @@ def test_files_are_saved_where_they_are_before_a_move(calls, environment, rows):
 
 
 def test_redundancy_is_added_after_a_backup_of_the_only_sql_node(calls):
-    action = EditsBackedUp(create_survey(HA, LAB, f"endpoint\t{LAB.first_control_plane.name}"))
+    action = EndpointMoveBackedUp(create_survey(HA, LAB, f"endpoint\t{LAB.first_control_plane.name}"))
     assert action.pending()[0] == "back up the site"
     action.apply()
     assert calls.install_backups.call_args.args[4] == [HA.with_role(Role.NDB_SQL)[0]]
     assert f"host={HA.sql_address}\n" not in read_files(calls)[f"{FOLDER}/my.cnf"], "no node has that address yet"
-    assert EditsBackedUp(create_survey(HA, rows=f"endpoint\t{HA.api_address}")).pending() == []
+    assert EndpointMoveBackedUp(create_survey(HA, rows=f"endpoint\t{HA.api_address}")).pending() == []
 
 
 @pytest.mark.parametrize("works", [True, False])
@@ -89,7 +89,7 @@ def test_removed_sql_node_is_backed_up_if_it_works(calls, works):
     survey = create_survey(smaller, HA, ready=[removed.name] * works)
     survey.removed.return_value = {removed.name: Vm(removed.vmid, removed.name, "running", frozenset(), False, True)}
     survey.config.return_value = {f"ipconfig{n}": f"ip={card}" for n, card in enumerate(HA.interfaces(removed))}
-    action = EditsBackedUp(survey)
+    action = FormerNodesBackedUp(survey)
     assert action.pending() == ["back up the site", f"there is no way back from the removal of {removed.name}"] * works
     if works:
         action.apply()

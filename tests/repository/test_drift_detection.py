@@ -159,6 +159,7 @@ def test_every_action_is_listed_with_the_scenario_that_checks_it(
         "file compared with the disks",
         "name servers applied",
         "site backed up",
+        "removed SQL nodes backed up",
         "site begun",
         "site finished",
         "target recorded",
