@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from certificate.promises import Promise
+from environments.backup_place import explain_own_device, list_own_devices
 from environments.model import Environment
 from environments.placement import explain_weak_design, list_needed_roles, select_managed
 from environments.roles import Role
@@ -88,6 +89,7 @@ def find_design_limits(environment: Environment) -> Mapping[str, Limit]:
         AVAILABILITY: _find_availability_limit(environment),
         "M1": Limit("; ".join(explain_weak_design(environment)) if environment.hypervisor.hosts else "", "vip"),
         "P5": Limit("the database has one replica of its data" if environment.ndb.replicas == 1 else "", "sql"),
+        "M3": Limit(_describe_backup_limit(environment), ""),
     }
     return {promise: limit for promise, limit in limits.items() if limit.reason}
 
@@ -114,6 +116,14 @@ def _find_availability_limit(environment: Environment) -> Limit:
     if environment.wordpress.replicas == 1:
         return Limit("; ".join([*reasons, "the site has one replica"]), "vip")
     return Limit("".join(reasons), "")
+
+
+def _describe_backup_limit(environment: Environment) -> str:
+    """Why the site would not come back from an outside system; empty if it would."""
+    if environment.backup is None:
+        return "the file has no [backup], and backups of machines give no consistent database"
+    why = explain_own_device(environment.backup.repository, list_own_devices(environment))
+    return why and f"backup.repository {why}"
 
 
 def _describe_control_plane_limit(environment: Environment) -> str:

@@ -5,6 +5,12 @@ Feature: Backups that can be restored
   Rule: Backups are made without anybody's help
 
     @acceptance @M3
+    Scenario: The site has backups on another device, unless its owner chose none
+      Given an environment with backups or with the choice to go without
+      And an environment with backups
+      Then the repository is on none of the site's machines, hosts and NAS
+
+    @acceptance @M3
     Scenario: Backups are declared as in the environment
       Given an environment with backups
       Then a build would change nothing about the backups of the site

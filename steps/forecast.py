@@ -21,6 +21,7 @@ from chaos.drills import DRILLS
 from chaos.planning import DrillGap, forecast_gaps
 from common.command import spell
 from common.verdict import Finding, Gap, NotTested, Verdict
+from environments.backup_place import NO_CHOICE, lacks_choice
 from environments.edge_gaps import forecast_edge_gaps
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import NO_EDGE, Environment
@@ -214,7 +215,8 @@ def describe_run(environment: Environment, env: str, chaos: str | None = None) -
     """The forecast for `--env env --chaos chaos`, and that command. By default, drills are permitted."""
     named = environment.name if chaos is None else chaos
     command = shlex.join(["haproof", "certify", f"--env={env}", *(["--chaos", named] if named else [])])
-    return f"{format_forecast(forecast_run(environment, named))}\nThat run: {spell(command)}"
+    failure = f"\n\nM3 fails: {NO_CHOICE}" if lacks_choice(environment) else ""
+    return f"{format_forecast(forecast_run(environment, named))}\nThat run: {spell(command)}{failure}"
 
 
 def main(name_or_file: str) -> None:

@@ -1,17 +1,20 @@
-"""Whether the last backups succeeded, and how old they are."""
+"""Whether there are backups on another device, whether the last ones succeeded, and how old they are."""
 
+import shlex
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
-from pytest_bdd import then
+from pytest_bdd import given, then
 
 from certificate.outlook import Outlook
 from common.quotes import select_errors
-from environments.model import Backup, MachineBackups
+from common.verdict import NotApplicable, NotTested
+from environments import backup_place
+from environments.model import Backup, Environment, MachineBackups
 from environments.roles import Role
 from provisioning.backup.causes import hide_secrets
 from provisioning.backup.restore import BackupDamaged, find_newest
-from provisioning.backup.settings import DONE, UNIT
+from provisioning.backup.settings import DONE, UNIT, create_variables
 from provisioning.clients.proxmox import select_own_vms
 from provisioning.session import Session
 from provisioning.target import manual
@@ -33,6 +36,48 @@ def describe_last_good(ended_s: int, now: datetime) -> str:
         return "none has succeeded"
     ended = datetime.fromtimestamp(ended_s, UTC)
     return f"the last good one is {(now - ended) / timedelta(hours=1):.0f} h old ({ended:%Y-%m-%d %H:%M} UTC)"
+
+
+@given("an environment with backups or with the choice to go without")
+def has_chosen(environment: Environment) -> None:
+    """The message has the lines to add."""
+    if backup_place.lacks_choice(environment):
+        raise AssertionError(
+            "expected backups of the site, found no [backup]. At the top of the file, add "
+            f"`backup = {{ {backup_place.REPOSITORY_LINE}, {backup_place.PASSWORD_LINE} }}` and build; "
+            'or, to go without backups, put "backup" in this list: `without = ["backup"]`'
+        )
+
+
+@then("the repository is on none of the site's machines, hosts and NAS")
+def is_on_another_device(target: Session, backup: Backup) -> None:
+    """Looks for what the file does not show: the address of a name, and the further addresses of hosts."""
+    environment = target.environment
+    devices = dict(backup_place.list_own_devices(environment))
+    if why := backup_place.explain_own_device(backup.repository, devices):
+        raise NotApplicable(f"backup.repository {why}")  # a limit of the design
+    machine, repository = environment.with_role(Role.NFS)[0], create_variables(backup)["RESTIC_REPOSITORY"]
+
+    def resolve(name: str) -> set[str]:
+        output = target.shell.run(machine, f"getent ahosts -- {shlex.quote(name)}").stdout
+        return {line.split()[0] for line in output.splitlines()}
+
+    urls = (environment.hypervisor.api_url, *(host.api_url for host in environment.hypervisor.hosts.values()))
+    for name in {str(url.host) for url in urls}:
+        devices |= dict.fromkeys(resolve(name), backup_place.A_HOST)
+    for host in environment.hypervisor.host_names:
+        rows = target.hypervisor.on(host).call("get", "network")
+        cidrs = (str(row[key]) for row in rows for key in ("cidr", "cidr6", "address") if row.get(key))
+        devices |= {cidr.partition("/")[0]: f"the host {host}" for cidr in cidrs}
+    own = target.shell.check(machine, "ip -o address | awk '{ print $4 }'").split()
+    devices |= {cidr.partition("/")[0]: f"the site's machine {machine.name}" for cidr in own}
+    why = backup_place.explain_own_device(repository, devices)
+    if not why and (server := backup_place.find_server(repository)):
+        if not (addresses := resolve(server)):
+            raise NotTested(f"{machine.name} finds no address of {server}")
+        matches = (backup_place.describe_own_device(address, devices) for address in sorted(addresses))
+        why = next((f"is on {device}" for device in matches if device), "")
+    assert not why, f"expected the repository on another device, found that it {why}"
 
 
 @then("the last backup has succeeded, and the repository has a recent one")

@@ -132,7 +132,7 @@ def test_lab_and_seed_differ_only_in_permitted_keys() -> None:
         ('\nuser = "editor@example.org"', "", "mail", "both user and password"),
         ('host = "198.51.100.1"', 'host = "a;b:25"', "mail.host", "without a port"),
         ("[ndb]", "[ndb]\nreplica = 3", "ndb.replica", "unknown key"),
-        ('"rest:http://172.31.0.1:8100/"', '"sftp:backup@nas:/site"', "backup", "expected private_key and host_key"),
+        ('"rest:http://198.51.100.1:8100/"', '"sftp:backup@nas:/site"', "backup", "expected private_key and host_key"),
         ("rest:http://", "rest:http://me:secret@", "backup.repository", "set backup.variables.RESTIC_REPOSITORY"),
         ("[backup]", '[backup]\nhost_key = "ssh-ed25519 AAAA"', "backup", "neither for another one"),
         ('storage = "backup"', 'storage = "local-lvm"', "machine_backups.storage", "has the machines' disks"),

@@ -42,7 +42,7 @@ def load(tmp_path, text):
         ('nfs = { server = "172.31.0.5", path = "/a; reboot" }', "nfs.path"),
         ('nfs = { server = "172.31.0.5", path = "/a", version = "4" }', "nfs.version"),
         ('without = ["backup"]\nnfs = { server = "172.31.0.5", path = "/a" }', "backups of machines lack the files"),
-        ('nfs = { server = "172.31.0.1", path = "/a" }', "backup.repository: is on the NAS"),
+        ('nfs = { server = "198.51.100.1", path = "/a" }', "backup.repository: is on the NAS"),
     ],
 )
 def test_unusable_nas_is_refused_by_its_key(tmp_path, text, error):

@@ -1,11 +1,15 @@
 """Mutations of the shared files."""
 
+import shlex
 from contextlib import AbstractContextManager
 
+from environments.backup_place import find_server
 from environments.roles import Role
+from provisioning.actions.sql_node import MYSQL_COMMAND, quote_schema, quote_sql
+from provisioning.backup.account import USER
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.layers.nodes import replace_program
-from tests.sabotage.mutation import Mutation, TargetChange, disable_unit, render_edit, run_on, select
+from tests.sabotage.mutation import Mutation, TargetChange, change_nothing, disable_unit, render_edit, run_on, select
 
 CONFIG, UNIT = "/etc/ganesha/ganesha.conf", "nfs-ganesha"
 DROP_IN = f"/run/systemd/system/{UNIT}.service.d"
@@ -49,6 +53,22 @@ def empty_backup_store(harness: MutationHarness) -> AbstractContextManager[None]
     return run_on(file_server, f"mkdir -p {copies}; {delete}", restore)(harness)
 
 
+def take_address_of_repository(harness: MutationHarness) -> AbstractContextManager[None]:
+    """Let the repository's address lead to the file server itself."""
+    assert harness.environment.backup
+    address = f"{find_server(harness.environment.backup.repository)}/32 dev lo"
+    return run_on(file_server, f"ip address add {address}", f"ip address del {address}")(harness)
+
+
+def hide_triggers(harness: MutationHarness) -> AbstractContextManager[None]:
+    """Take a privilege from the account of backups; mysqldump then leaves triggers out without an error."""
+    site = harness.environment.wordpress
+    what, account = f"TRIGGER ON {quote_schema(site.database)}.*", f"{USER}@{quote_sql(site.database_clients)}"
+    revoke, grant = (shlex.quote(sql) for sql in (f"REVOKE {what} FROM {account}", f"GRANT {what} TO {account}"))
+    return run_on(select(Role.NDB_SQL), f"{MYSQL_COMMAND} -e {revoke}", f"{MYSQL_COMMAND} -e {grant}")(harness)
+
+
+ANOTHER_DEVICE = "The site has backups on another device, unless its owner chose none"
 MOUNT_TMPFS_INSTEAD = "for word; do case $word in /*) target=$word ;; esac; done; exec mount -i -t tmpfs sham $target"
 MUTATIONS = (
     Mutation(
@@ -109,6 +129,25 @@ MUTATIONS = (
         ("Replicas may write, and wait for their files without end",),
         "expected user 33 to write .*Permission denied",
         change_owner,
+    ),
+    Mutation(
+        "backups-forgotten",
+        (ANOTHER_DEVICE,),
+        r"expected backups of the site, found no \[backup\]",
+        change_nothing,
+        plugin="tests.sabotage.mutants.no_backups",
+    ),
+    Mutation(
+        "repository-on-the-file-server",
+        (ANOTHER_DEVICE,),
+        "expected the repository on another device, found that it is on the site's machine",
+        take_address_of_repository,
+    ),
+    Mutation(
+        "backups-blind-to-triggers",
+        ("Backups are declared as in the environment",),
+        "expected no change by a build, found: let backups read all of the database",
+        hide_triggers,
     ),
     Mutation(
         "no-more-backups",
