@@ -15,6 +15,8 @@ from provisioning.page_cache.layout import CHECK_PATH, EMPTIED, FILLED_CHECK, TU
 CONFIG = "/etc/keepalived/keepalived.conf"
 CHECK = "/etc/keepalived/check"
 GIVE_WAY = "/etc/keepalived/give-way"
+RELEASE_IDS = "/etc/keepalived/release-ids"
+SERVED = "/run/haproof-served"  # exists while an SQL node has the address
 REREAD = "/run/haproof-keepalived"  # touched after each reload of the configuration
 
 
@@ -30,6 +32,8 @@ def prepare(job: Job, node: NodeJob) -> None:
         check = render("check-filled.j2", emptied=EMPTIED)
         write_file("write the check for an empty page cache", filled_check, check, mode="755")
     write_file("write the step after a split", GIVE_WAY, render("give-way.j2"), mode="755")
+    if release_ids := RELEASE_IDS if node.role is Role.NDB_SQL else "":
+        write_file("write the step after a failover", release_ids, render("release-ids.j2", served=SERVED), mode="755")
     # Visitors wait while the address of a page cache moves, and lose little by it.
     interval_s, failures = (1, 2) if node.role is Role.TUNNEL else (2, 3)
     text = render(
@@ -37,6 +41,7 @@ def prepare(job: Job, node: NodeJob) -> None:
         name=node.name,
         check=CHECK,
         give_way=GIVE_WAY,
+        release_ids=release_ids,
         filled_check=filled_check,
         instances=instances,
         interval_s=interval_s,

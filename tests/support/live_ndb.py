@@ -89,6 +89,30 @@ class LiveNdb:
             raise RuntimeError(done.stderr.strip())
         return [line.split("\t") for line in done.stdout.splitlines()]
 
+    @contextmanager
+    def run_sql_node(self, engine: str = "ndbcluster") -> Iterator[None]:
+        """Run the SQL node of `folder`. The cluster has room for a second one, with another folder."""
+        folder, programs = self.folder, build_recipe(SqlPrograms())
+        server = [*create_command("mysqld"), "--user=root", f"--datadir={folder}/sql", f"--basedir={programs}"]
+        server += [f"--lc-messages-dir={programs}/share", "--performance-schema=OFF", "--disable-log-bin"]
+        server += ["--innodb-flush-method=nosync", "--innodb-buffer-pool-size=64M", "--secure-file-priv=NULL"]
+        subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
+        server += ["--ndbcluster", f"--ndb-connectstring=127.0.0.1:{self.management_port}", "--mysqlx=0"]
+        server += [f"--default-storage-engine={engine}", "--default-tmp-storage-engine=InnoDB"]
+        server += ["--ndb-autoincrement-prefetch-sz=1", "--skip-networking", f"--socket={self.socket}"]
+
+        def creates_tables() -> bool:
+            try:
+                self.query("CREATE DATABASE IF NOT EXISTS ready; CREATE TABLE ready.t (a int) ENGINE=ndbcluster")
+                self.query("DROP TABLE ready.t")
+            except RuntimeError as error:
+                raise NotYet(f"{error}; {(folder / 'sql.log').read_text()[-500:]}") from None
+            return True
+
+        with run_server(server, folder / "sql.log"):
+            poll("NDB", creates_tables, timeout_s=180)
+            yield
+
 
 @contextmanager
 def run_server(command: list, log: Path) -> Iterator[subprocess.Popen]:
@@ -103,7 +127,7 @@ def run_server(command: list, log: Path) -> Iterator[subprocess.Popen]:
 @contextmanager
 def live_ndb(environment: Environment) -> Iterator[LiveNdb]:
     """Yield a cluster of two data nodes and one SQL node, which listens on a Unix socket only."""
-    programs, sql_programs = build_recipe(ClusterPrograms()) / "bin", build_recipe(SqlPrograms())
+    programs = build_recipe(ClusterPrograms()) / "bin"
     with ExitStack() as stack:
         # Not pytest's folder: its path is too long for a socket.
         folder = Path(tempfile.mkdtemp(prefix="ndb-"))
@@ -120,20 +144,5 @@ def live_ndb(environment: Environment) -> Iterator[LiveNdb]:
         for node in DATA_NODES:
             data = [programs / "ndbmtd", "--foreground", f"--ndb-nodeid={node}", connect, "--connect-retry-delay=1"]
             cluster.data_nodes.append(stack.enter_context(run_server(data, folder / f"data-{node}.log")))
-        server = [*create_command("mysqld"), "--user=root", f"--datadir={folder}/sql", f"--basedir={sql_programs}"]
-        server += [f"--lc-messages-dir={sql_programs}/share", "--performance-schema=OFF", "--disable-log-bin"]
-        server += ["--innodb-flush-method=nosync", "--innodb-buffer-pool-size=64M", "--secure-file-priv=NULL"]
-        subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
-        server += ["--ndbcluster", connect, f"--default-storage-engine={ndb.default_storage_engine}", "--mysqlx=0"]
-        server += ["--default-tmp-storage-engine=InnoDB", "--skip-networking", f"--socket={cluster.socket}"]
-        stack.enter_context(run_server(server, folder / "sql.log"))
-
-        def creates_tables() -> bool:
-            try:
-                cluster.query("CREATE DATABASE IF NOT EXISTS ready; CREATE TABLE ready.t (a int) ENGINE=ndbcluster")
-            except RuntimeError as error:
-                raise NotYet(f"{error}; {(folder / 'sql.log').read_text()[-500:]}") from None
-            return True
-
-        poll("NDB", creates_tables, timeout_s=180)
+        stack.enter_context(cluster.run_sql_node(ndb.default_storage_engine))
         yield cluster
