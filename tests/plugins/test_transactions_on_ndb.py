@@ -11,7 +11,7 @@ from tests.support.live_plugins import SCRIPTS, PluginSite
 
 pytestmark = pytest.mark.plugins
 LOCKED = "!UPDATE u SET a = 1 WHERE id = 1"
-DUPLICATE = "!INSERT u VALUES (2, 0, NULL)"
+DUPLICATE = "!INSERT u (id) VALUES (2)"
 TOO_MANY = "!INSERT t VALUES " + ",".join(f"({number})" for number in range(100, OPERATIONS_MAX + 200))
 
 
@@ -27,7 +27,10 @@ CASES = {
     "lock wait in the first statement": (["BEGIN", LOCKED, "!2", "!COMMIT"], []),
     "lock wait in a read": (around("!SELECT a FROM u WHERE id = 1 FOR UPDATE"), [3]),
     "duplicate key": (around(DUPLICATE, "SELECT * FROM t", "SET @a = 1"), [3]),
-    "foreign key": (around("!INSERT u VALUES (3, 0, 99)"), [3]),
+    "foreign key": (around("!INSERT u (id, parent) VALUES (3, 99)"), [3]),
+    "foreign key that COMMIT checks": (["BEGIN", "1", "INSERT u (id, late) VALUES (3, 99)", "2", "!COMMIT", "3"], [3]),
+    "second BEGIN that cannot commit": (around("INSERT u (id, late) VALUES (3, 99)", "!BEGIN"), [3]),
+    "implicit commit that fails": (around("INSERT u (id, late) VALUES (3, 99)", "!DROP TABLE t"), [3]),
     "value out of range": (around("SET sql_mode = TRADITIONAL", "!INSERT t VALUES (1e30)"), [3]),
     "failed read": (around("!SELECT (SELECT id FROM u)"), [3]),
     "too many rows": (around(TOO_MANY), [3]),
@@ -75,8 +78,9 @@ def shop(installed_site: PluginSite, request: pytest.FixtureRequest) -> Iterator
         shutil.copy(SCRIPTS / "db.php", drop_in)
     site.query(
         "DROP TABLE IF EXISTS u, t; CREATE TABLE t (id int PRIMARY KEY);"
-        "CREATE TABLE u (id int PRIMARY KEY, a int, parent int, FOREIGN KEY (parent) REFERENCES u (id));"
-        "INSERT u VALUES (1, 0, NULL), (2, 0, NULL)"
+        "CREATE TABLE u (id int PRIMARY KEY, a int, parent int, late int, FOREIGN KEY (late) REFERENCES u (id),"
+        " FOREIGN KEY (parent) REFERENCES u (id) ON DELETE RESTRICT ON UPDATE RESTRICT);"
+        "INSERT u (id) VALUES (1), (2)"
     )
     with site.locking("SELECT id FROM u WHERE id = 1 FOR UPDATE"):
         yield site

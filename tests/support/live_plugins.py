@@ -83,13 +83,13 @@ class PluginSite(SiteWithPlugins):
         command = ["php", *(f"-d{name}={value}" for name, value in settings.items()), *arguments]
         return subprocess.Popen(command, env=os.environ | variables, text=True, **options)
 
-    def start(self, script: str, *arguments: Any) -> subprocess.Popen:
+    def start(self, script: str, *arguments: Any, **options: Any) -> subprocess.Popen:
         """Start a file of SCRIPTS as the administrator. It gets `arguments` as `$arguments`."""
-        return self.start_php(SCRIPTS / "run.php", script, json.dumps(arguments), stdout=subprocess.PIPE)
+        return self.start_php(SCRIPTS / "run.php", script, json.dumps(arguments), stdout=subprocess.PIPE, **options)
 
-    def finish(self, process: subprocess.Popen) -> Any:
-        """The value that a started file returns."""
-        output, _ = process.communicate()
+    def finish(self, process: subprocess.Popen, line: str | None = None) -> Any:
+        """The value that a started file returns, after it has read `line`."""
+        output, _ = process.communicate(line)
         assert process.returncode == 0, f"{output[-2000:]}\n{self.log[-2000:]}"
         return json.loads(output.splitlines()[-1])
 
