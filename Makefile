@@ -43,7 +43,7 @@ test: setup check ## unit tests, then the lab built from nothing, every feature 
 	$(RUN)/python -m lab down --delete
 	$(ONLY_LOOPBACK) $(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
 	$(RUN)/pytest tests features -m "(lab or acceptance or disruptive or short) and not long and $(USUAL)" --chaos lab --drills 3 --seed $(SEED)
-	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins/test_tables_on_ndb.py
+	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins/test_{tables,transactions,searches}_on_ndb.py
 	$(RUN)/pytest tests/sabotage -m sabotage --chaos lab --mutations 10 --seed $(SEED)
 
 long: setup ## a suite of long tests, or a part of one: SUITE=NAME; else their list, and what is due
