@@ -19,8 +19,8 @@ from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 
 CONNECT_TIMEOUT_S = 15
-# Runs on a worker: connects to a replica there, prints one line break, and then passes bytes both ways. A replica that
-# lacks its files or its database comes a second late, so that one of another worker is preferred.
+# Runs on a worker: connects to a replica there, prints one line break, and then passes bytes until a side closes.
+# A replica that lacks its files or its database comes a second late, so that one of another worker is preferred.
 RELAY = """
 for pod in $(crictl pods -q --state ready {labels}); do
   address=$(crictl inspectp -o go-template --template '{{{{.status.network.ip}}}}' "$pod")
@@ -28,8 +28,11 @@ for pod in $(crictl pods -q --state ready {labels}); do
   exec 3<>"/dev/tcp/$address/80" || continue
   echo
   exec 4<&0
-  cat <&4 >&3 2>/dev/null &
-  exec cat <&3
+  cat <&4 >&3 &
+  cat <&3 &
+  wait -n
+  kill $(jobs -p)
+  exit
 done
 echo 'no replica accepts connections' >&2
 """
