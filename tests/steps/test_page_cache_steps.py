@@ -18,6 +18,7 @@ from lab.paths import Paths
 from provisioning.clients.wordpress import WordPressClient
 from steps.cluster.pods import Pod
 from steps.site import page_cache as steps
+from steps.site.country_prices import explain_country_prices, list_prices
 from steps.site.forms import publish_protected_post
 from steps.site.scripts import ReplicaShell, TemporaryFiles
 from steps.site.wordpress import MARK, SiteEditor
@@ -42,7 +43,7 @@ STORE_ALL = (
     ),
 )
 FAIL_QUERY = """add_filter('posts_request', fn() => "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'Got error 157'");"""
-KEEP_OLD_PAGES = (('set req.http.X-Haproof-Step = "gate";\n        return (restart);', ""),)
+KEEP_OLD_PAGES = (("sub refresh_if_outdated {", "sub refresh_if_outdated { return;"),)
 NO_OLD_PAGES = (
     ("set beresp.grace = 21600s;", "set beresp.grace = 0s;"),
     ("set beresp.ttl = 2.0s;", "set beresp.ttl = 1s;"),
@@ -93,9 +94,26 @@ def run_caches(site, *changes):
         yield steps.storing_caches(site.environment)
 
 
-def shop(site, caches, editor):
+def create_files(site):
     shell = ReplicaShell(SimpleNamespace(environment=site.environment, core=None), Pod("replica", "127.0.0.1", "a"))
-    for shopping in steps.fill_carts(caches, TemporaryFiles(shell, f"{MARK}{os.urandom(8).hex()}")):
+    return TemporaryFiles(shell, f"{MARK}{os.urandom(8).hex()}")
+
+
+def visit_first(site, caches, editor):
+    page = steps.write_visitor_page(caches, create_files(site))
+    steps.copy_is_neutral(caches, page, steps.visit_with_marks(caches, page))
+
+
+def visit_from_countries(site, caches, editor):
+    steps.variants_fit(caches, steps.write_visitor_page(caches, create_files(site)))
+
+
+def visit_from_office(site, caches, editor):
+    steps.only_office_gets_file(caches, steps.write_office_file(create_files(site)))
+
+
+def shop(site, caches, editor):
+    for shopping in steps.fill_carts(caches, create_files(site)):
         steps.nobody_sees_another(caches, shopping, editor)
     return shopping
 
@@ -141,6 +159,8 @@ def lose_wordpress(site, caches, editor, state=SiteState.DOWN):
 
 def test_scenarios_pass_with_the_rules_of_a_build(site, editor):
     with run_caches(site) as caches:
+        for scenario in (visit_first, visit_from_countries, visit_from_office):
+            scenario(site, caches, editor)
         for scenario in (shop, visit_as_editor, read_draft, unlock, withdraw, lose_wordpress):
             scenario(site, caches, editor)
         with pytest.raises(AssertionError, match="expected status to report the site down"):
@@ -160,8 +180,7 @@ def test_check_says_why_a_page_is_not_cached(site):
     ("code", "reason"),
     [
         ("add_action('wp_footer', fn() => define('DONOTCACHEPAGE', true));", "defines DONOTCACHEPAGE"),
-        ("add_action('wp_footer', fn() => print $_SERVER['REMOTE_ADDR']);", "contains the visitor's address"),
-        ("add_action('shutdown', fn() => print $_SERVER['HTTP_USER_AGENT']);", "contains the visitor's user-agent"),
+        ("add_action('wp_footer', fn() => print $_SERVER['REMOTE_ADDR']);", None),
         ("add_action('wp_head', 'flush', 10, 0);", "sends its output before it is complete"),
         ("add_action('wp_body_open', fn() => exit);", "is cut off"),
         (FAIL_QUERY, "has a failed query"),
@@ -181,22 +200,22 @@ def test_wordpress_tells_the_cache_what_it_may_store(site, varnish, code, reason
         assert second.headers["X-Cache"] == ("miss" if reason else "hit")
 
 
+@pytest.mark.parametrize(("code", "label"), [("wp_die('Blocked');", "miss"), ("dead_db();", "stale")])
+def test_wp_die_at_the_neutral_address_is_an_outage_only_for_the_database(site, code, label):
+    with run_cache(80, lifetime_s=0.01, grace_s=0.01, patience_s=40) as port:
+        reader = WordPressClient(f"http://127.0.0.1:{port}", str(VIP))
+        reader.request("GET", "/")
+        with site.plugin(f"if ($_SERVER['REMOTE_ADDR'] === '{steps.OUTSIDE_ADDRESS}') {{ {code} }}"):
+            reply = reader.request("GET", "/")
+    assert (reply.status_code, reply.headers["X-Cache"]) == (200, label)
+
+
 def test_pages_feeds_and_sitemaps_of_wordpress_are_stored_for_the_readers_of_drills(varnish):
     reader = WordPressClient(f"http://127.0.0.1:{varnish.inside}", str(VIP))
     reader.session.headers.update({**HEADERS, "X-Forwarded-For": "172.31.0.1"})
     for path in ("/", "/?p=1", "/?page_id=2", "/?cat=1", steps.FEED, "/?feed=atom", "/?feed=rdf", "/wp-sitemap.xml"):
         is_missing = steps.open_page(reader, path).status_code == 404  # without pretty permalinks
         assert (is_missing and "sitemap" in path) or steps.explain_uncached(reader, path) == "", path
-
-
-def test_check_finds_the_geolocation_of_woocommerce(site):
-    shell = ReplicaShell(SimpleNamespace(environment=site.environment, core=None), Pod("replica", "127.0.0.1", "a"))
-    assert shell.run_php("geolocation.php") is False
-    for location in ("geolocation", "geolocation_ajax"):
-        options = {"calc_taxes": "yes", "default_customer_address": location}
-        filters = "".join(f"add_filter('pre_option_woocommerce_{k}', fn() => '{v}');" for k, v in options.items())
-        with site.plugin(f"class WooCommerce {{}} {filters}"):
-            assert shell.run_php("geolocation.php") is (location == "geolocation")
 
 
 def test_wordpress_names_its_posts_and_announces_a_change(site, editor):
@@ -237,15 +256,49 @@ ADD_PRODUCT = (
 )
 
 
-@pytest.mark.skipif(not (FOLDER and Path(FOLDER, "woocommerce").is_dir()), reason="needs a folder with WooCommerce")
-def test_carts_of_woocommerce_are_filled_compared_and_emptied(site, editor):
-    """The last test: the plugin stays."""
+ADD_TAXES = """foreach (['DE' => 19, 'FR' => 20] as $country => $rate) {
+        WC_Tax::_insert_tax_rate(['tax_rate_country' => $country, 'tax_rate' => $rate, 'tax_rate_priority' => 1]);
+    }
+    update_option('woocommerce_calc_taxes', 'yes'); update_option('woocommerce_tax_display_shop', 'incl');"""
+LOCATE = """add_filter('woocommerce_get_geolocation',
+    fn($place, $ip) => ['country' => ['198.51.100.7' => 'DE', '203.0.113.9' => 'FR'][$ip] ?? ''] + $place, 20, 2);"""
+
+
+@pytest.fixture(scope="module")
+def woocommerce(site):
+    """For the last tests: the plugin stays."""
+    if not (FOLDER and Path(FOLDER, "woocommerce").is_dir()):
+        pytest.skip("needs a folder with WooCommerce")
     shutil.copytree(Path(FOLDER, "woocommerce"), site.volume / "wp-content/plugins/woocommerce")
-    for code in (ACTIVATE, ADD_PRODUCT):
+    for code in (ACTIVATE, ADD_PRODUCT, ADD_TAXES):
         result = site.execute(
             None, "", "", ["php", "-r", f"$_SERVER['HTTP_HOST'] = '{VIP}'; require 'wp-load.php'; {code}"], 300
         )
         assert result.exit_code == 0, result
+
+
+@pytest.mark.usefixtures("woocommerce")
+@pytest.mark.parametrize("location", ["geolocation", "geolocation_ajax"])
+@pytest.mark.parametrize("by_address", [False, True])
+def test_shoppers_whom_woocommerce_locates_get_their_own_prices(site, location, by_address):
+    """A new shopper each time, so that no cookie leads past the cache."""
+    countries = [steps.OFFICE, steps.OUTSIDER] if by_address else [{"CF-IPCountry": one} for one in ("DE", "FR")]
+    code = f"add_filter('pre_option_woocommerce_default_customer_address', fn() => '{location}');"
+    keys = "product|post_type|name|v"  # the site has no pretty permalinks
+    with site.plugin(code + LOCATE * by_address), run_cache(80, lifetime_s=600, page_keys=keys) as port:
+
+        def connect():
+            return WordPressClient(f"http://127.0.0.1:{port}", str(VIP))
+
+        replies = [steps.open_page(connect(), "/?product=plums", headers) for headers in countries * 2]
+        prices = [max(list_prices(reply.text)) for reply in replies]
+        assert prices == ["$3.57", "$3.60"] * 2
+        assert replies[-1].headers["X-Cache"] == ("miss" if by_address else "hit")
+        assert explain_country_prices(connect(), ["/?product=plums"]) == ""
+
+
+@pytest.mark.usefixtures("woocommerce")
+def test_carts_of_woocommerce_are_filled_compared_and_emptied(site, editor):
     with run_caches(site) as caches:
         shopping = shop(site, caches, editor)
         _, woocommerce = shopping.shops
