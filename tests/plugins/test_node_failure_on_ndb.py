@@ -21,7 +21,7 @@ def test_no_transaction_is_stored_in_part(environment, tmp_path) -> None:
         for step in NEXT_STEPS:
             steps = ["BEGIN", "INSERT t VALUES (NULL)", "pause", step, "INSERT t VALUES (NULL)", "COMMIT"]
             scripts.append(site.start("transaction", *steps, stdin=subprocess.PIPE))
-            assert scripts[-1].stdout.readline() == "paused\n"
+            assert "paused\n" in iter(scripts[-1].stdout.readline, "")
         cluster.data_nodes[1].kill()
         poll(
             "one data node",

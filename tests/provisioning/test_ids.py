@@ -11,7 +11,7 @@ from provisioning.actions.ndb import Running
 from provisioning.actions.sql_node import Database, SqlNodesRestarted
 from provisioning.clients.ssh import CommandResult
 from provisioning.nodes.job import NdbJob, NdbMember
-from provisioning.nodes.texts import ndb_config
+from provisioning.nodes.texts import digest, ndb_config
 
 MEMBERS = [NdbMember(name=f"node{n}", address=f"10.0.0.{n}", node_id=n) for n in range(1, 5)]
 JOB = NdbJob.model_construct(
@@ -50,3 +50,9 @@ def test_sql_node_that_serves_the_site_restarts_last(serving: int, monkeypatch: 
     shell.run.return_value = CommandResult(0, f"{machines[serving].name}\n", "")
     SqlNodesRestarted(Database(environment, shell), ndb, lambda: machines, str).apply()
     assert [call.args[0] for call in ndb.restart.call_args_list] == [machines[1 - serving], machines[serving]]
+
+
+@pytest.mark.parametrize(("nodes", "restarts"), [(1, False), (2, True)])
+def test_only_sql_node_needs_no_restart_for_that(nodes: int, restarts: bool) -> None:
+    config = ndb_config(JOB.model_copy(update={"sql": JOB.sql[:nodes]}), Role.NDB_SQL, "node3")
+    assert (digest(config) != digest(config.replace("prefetch_sz=1", "prefetch_sz=512"))) is restarts
