@@ -926,6 +926,7 @@ class FakeCluster:
         self.environment = environment
         self.exists = exists
         self.coordination = create_coordination()
+        self.shell = None
 
     def list_manual_settings(self, _: object) -> list[str]:
         return []
@@ -1200,8 +1201,8 @@ def patch_builds(target: MemoryTarget) -> Iterator[None]:
         "provisioning.bringup.Account": lambda environment: FakeAccount(target, environment),
         "provisioning.actions.site.create_private_route": lambda _: None,
         "provisioning.actions.settings.create_private_route": lambda _: None,
-        "provisioning.actions.site.WordPressClient": lambda url, _, route: FakeWordPress(target, url),
-        "provisioning.actions.settings.WordPressClient": lambda url, _, route: FakeWordPress(target, url),
+        "provisioning.actions.site.WordPressClient": lambda url, _, route=None: FakeWordPress(target, url),
+        "provisioning.actions.settings.WordPressClient": lambda url, _, route=None: FakeWordPress(target, url),
         "provisioning.actions.settings.ROUNDS_LOG2": 1,
         "provisioning.actions.preparation.run_job": lambda job: prepare(target, job),
         "provisioning.actions.preparation.signing_key": lambda *_: "key",
