@@ -224,6 +224,9 @@ class Worker:
         on_stored = self.counters.count_stored if plan.has_cache else None
         self._clients = ClientPool(plan, f"{self.url.scheme}://{self.url.netloc}", on_stored)
         journeys = EditorJourneys(plan.editor, plan.mark) if plan.editor else None
+        if journeys:
+            with gevent.Timeout(plan.timeout_s, exception=False):
+                journeys.prepare(self.url.netloc)
         functions = list_visit_functions(journeys, plan.pages, plan.folder, plan.assets_max)
         self._functions = [functions[visit] for visit in plan.weights]
         self._weights = list(itertools.accumulate(plan.weights.values()))

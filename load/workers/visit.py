@@ -6,6 +6,7 @@ import random
 import re
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Protocol
@@ -16,7 +17,7 @@ from load.brake import BOT_CHECK, RATE_LIMIT
 from load.plan import Editor, Replay
 from load.results.record import CUT_OFF
 from provisioning.clients.signed_cookies import CookieSigner
-from provisioning.clients.wordpress import PRIVATE, WordPressClient, png
+from provisioning.clients.wordpress import PRIVATE, WordPressClient, WordPressError, png
 
 OK, CREATED, FOUND = 200, 201, 302
 # WordPress' flood protection: one comment per address is accepted every 15 s, others get 429.
@@ -181,6 +182,13 @@ class EditorJourneys:
     login: Login | None = None
     posts: list[int] = field(default_factory=list)
     _login_ended: threading.Event | None = field(default=None, init=False)  # of the latest attempt
+    _prepared: Login | None = field(default=None, init=False)  # it has no nonce yet
+
+    def prepare(self, host: str) -> None:
+        """Log in before the run if that takes SSH, whose time is not the site's. After a failure, a visit retries."""
+        if self.editor.route:
+            with suppress(WordPressError, OSError):
+                self._prepared = self._log_in_privately(host)
 
     def edit(self, browser: Browser) -> None:
         """Open one of the run's posts from the list, and change it; if it has none, save one."""
@@ -242,11 +250,14 @@ class EditorJourneys:
             ended.set()
         return self.login
 
+    def _log_in_privately(self, host: str) -> Login:
+        client = WordPressClient(f"http://{host}", route=self.editor.route)
+        client.log_in(self.editor.user, self.editor.password)
+        return Login({cookie.name: cookie.value or "" for cookie in client.session.cookies}, "", client.signer)
+
     def _log_in(self, browser: Browser) -> Login:
         if self.editor.route:
-            client = WordPressClient(f"http://{browser.host}", route=self.editor.route)
-            client.log_in(self.editor.user, self.editor.password)
-            login = Login({cookie.name: cookie.value or "" for cookie in client.session.cookies}, "", client.signer)
+            login, self._prepared = self._prepared or self._log_in_privately(browser.host), None
         else:
             form = {"log": self.editor.user, "pwd": self.editor.password, "wp-submit": "Log In", "testcookie": "1"}
             headers = {**FORM, **self.editor.headers, "Cookie": "wordpress_test_cookie=WP Cookie check"}

@@ -100,9 +100,12 @@ def test_editor_of_a_drill_writes_and_logs_in_again_only_after_a_refusal(site, w
 
 def test_editor_of_a_load_test_writes(wire, route, account):
     journeys, browser = EditorJourneys(Editor(route=route, **account), "a-"), RecordingBrowser(wire)
-    journeys.edit(browser)
+    journeys.prepare(browser.host)
+    with mock.patch.object(SshRoute, "connect", side_effect=AssertionError("a visit waits for SSH")):
+        journeys.edit(browser)
+    journeys.login = None  # as after a refusal
     journeys.upload(browser)
-    assert browser.steps[-2:] == ["change", "upload"]
+    assert browser.steps[-2:] == ["nonce", "upload"]
     assert_unheard(wire, journeys.login.cookies.items(), account["password"])
 
 
