@@ -196,7 +196,8 @@ def read_stored_programs(database: Database) -> set[tuple[str, ...]]:
     """The kind, the name and a digest of the text of each view, trigger, routine and event in the site's schema."""
     schema = quote_sql(database.site.database)
     sql = " UNION ALL ".join(
-        f"SELECT '{kind}', {prefix}_name, MD5({text}) FROM information_schema.{kind}s WHERE {prefix}_schema = {schema}"
+        f"SELECT '{kind}', {prefix}_name, SHA2({text}, 256) "
+        f"FROM information_schema.{kind}s WHERE {prefix}_schema = {schema}"
         for kind, prefix, text in STORED_PROGRAMS
     )
     return set(database.query(sql))
