@@ -186,7 +186,7 @@ def _offer_backups(snapshots: Sequence[Snapshot]) -> str:
     """The newest backup of each kind, back to a complete one."""
     offers: dict[str, str] = {}
     for snapshot in snapshots:
-        hours = (snapshots[0].time - snapshot.time) / timedelta(hours=1)
+        hours = max(1, (snapshots[0].time - snapshot.time) / timedelta(hours=1))
         older = f"all that the site got in the {hours:.0f} h after it" if offers else ""
         lacks = ", and ".join(filter(None, (snapshot.lacks, older)))
         state = "" if snapshot.lacks else " is complete, but"

@@ -38,6 +38,11 @@ def use_up_ids(harness: MutationHarness) -> Iterator[None]:
         database.as_site("DROP TABLE IF EXISTS wp_sabotage")
 
 
+BROKEN_VIEW = (
+    "mysql --user=root -e 'CREATE OR REPLACE DEFINER = staging@localhost VIEW wordpress.wp_report AS "
+    "SELECT ID FROM wordpress.wp_posts'",
+    "mysql --user=root -e 'DROP VIEW IF EXISTS wordpress.wp_report'",
+)
 MUTATIONS = (
     Mutation(
         "kubelet-with-a-removed-flag",
@@ -130,11 +135,8 @@ MUTATIONS = (
         ("The last backup has succeeded",),
         r"mysqldump: Got error: .*LOCK TABLES.*the last good one is \d+ h old",
         combine_changes(
-            run_sql(
-                "CREATE OR REPLACE DEFINER = 'staging'@'localhost' VIEW wordpress.wp_report AS "
-                "SELECT ID FROM wordpress.wp_posts",
-                "DROP VIEW IF EXISTS wordpress.wp_report",
-            ),
+            # On each SQL node: a backup goes on with any node that it can read.
+            *(run_on(select(Role.NDB_SQL, at), *BROKEN_VIEW) for at in (0, -1)),
             run_on(file_server, "systemctl start haproof-backup || true", "systemctl reset-failed haproof-backup"),
         ),
     ),
