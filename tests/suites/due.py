@@ -19,7 +19,7 @@ PRODUCT = (
 BUILD = ("provisioning/actions/*", "provisioning/nodes/*", "provisioning/bringup.py", "provisioning/build.py")
 FAULTS = ("chaos/faults/*", "chaos/runner.py", "chaos/drills.py", "chaos/schedule.py")
 JUDGE = ("chaos/evaluation/*", "chaos/record/*", "chaos/budgets.py", "chaos/timers.py", "certificate/tolerances.py")
-CACHE = ("provisioning/page_cache/*", "provisioning/php/page-cache*", "*/page_cache.py", "environments/cached.toml")
+CACHE = ("provisioning/page_cache/*", "*/page-cache*", "*/page_cache.py", "environments/cached.toml")
 HOSTS = ("*/hosts.py", "*/proxmox_ha.py", "lab/pve/*", "environments/cluster.toml")
 EXISTING = ("existing/*", "chaos/existing/*", "*/own_site.py", "environments/site.py")
 SCENARIOS = ("features/*", "steps/*")
@@ -67,6 +67,7 @@ SUBJECTS = {
     "owner": (
         "provisioning/init/*",
         "provisioning/dumps/*",
+        "provisioning/protection/*",
         "provisioning/backup/*",
         "provisioning/edge/*",
         "*seed.toml",
