@@ -16,8 +16,8 @@ from chaos.services import VISITORS
 from chaos.timers import Timers
 from common.verdict import NotTested
 from environments.model import Environment, Machine
-from environments.placement import place_machines
-from environments.roles import Role
+from environments.placement import place_machines, select_arbitrators
+from environments.roles import ROLES, Role
 from environments.target import Target
 from provisioning.session import Session
 
@@ -214,6 +214,27 @@ def estimate_fault_times_s(environment: Environment, drill: Drill) -> list[float
         budgets = drill.budgets(BudgetContext(Timers(), roles, targets, drill.hold_s)).values()
         times_s.append(max([drill.hold_s, *(one.total_s for one in budgets if one.takeover and not one.pending_s)]))
     return times_s
+
+
+def may_stop_database(environment: Environment, drill: Drill) -> bool:
+    """Whether NDB may have to restart from its disks; needs no target. Raises TargetUnavailable.
+
+    Some drills bring that about in every design. Others do if one host or machine has too much of the database.
+    """
+    if drill.loss_window_s:
+        return True
+    roles, arbitrators = _assume_roles(environment), select_arbitrators(environment)
+    for number in range(count_rounds(drill, roles)):
+        lost = {
+            machine
+            for fault in select_targets(drill, roles, 0, number)
+            if fault.kind.takes_down or fault.step.peers or fault.step.selector == ROLES[Role.NDB_DATA].selector
+            for machine in fault.machines
+        }
+        data_nodes = lost.intersection(roles.with_role(Role.NDB_DATA))
+        if len(data_nodes) >= environment.ndb.replicas or (data_nodes and lost.intersection(arbitrators)):
+            return True
+    return False
 
 
 def _assume_roles(environment: Environment) -> RoleSnapshot:

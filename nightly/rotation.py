@@ -10,7 +10,7 @@ from certificate.record import EarlierResult
 from chaos.drills import DRILLS, Drill
 from chaos.existing.drills import choose_cutoff, create_machine_drills, select_further_drills
 from chaos.faults.cutoff import BY_HAND
-from chaos.planning import estimate_fault_times_s, forecast_gaps
+from chaos.planning import estimate_fault_times_s, forecast_gaps, may_stop_database
 from common.verdict import NotTested, Verdict
 from environments.hours import Hours
 from environments.model import Environment
@@ -55,7 +55,10 @@ def _list_site_drills(site: OwnSite) -> Iterator[Drill]:
 
 
 def list_due_drills(environment: Environment | OwnSite, last_run: Mapping[str, datetime], now: datetime) -> list[Drill]:
-    """The drills that the file permits and that end within its hours; first the one that ran longest ago."""
+    """The drills that the file permits and that end within its hours; first the one that ran longest ago.
+
+    A drill that stops the database is left out: it would lose the newest writes of visitors.
+    """
     declared = environment.nightly.drill_hours
     left = Hours.parse(declared).compute_time_left(now) if declared else timedelta()
     if isinstance(environment, OwnSite):
@@ -67,6 +70,7 @@ def list_due_drills(environment: Environment | OwnSite, last_run: Mapping[str, d
         drill
         for drill in DRILLS.values()
         if drill.name not in prevented
+        and not may_stop_database(environment, drill)
         and (not drill.splits or drill.name in environment.nightly.extra_drills)
         and sum(fault_s + ROUND_S for fault_s in estimate_fault_times_s(environment, drill)) <= left.total_seconds()
     ]

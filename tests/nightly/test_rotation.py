@@ -1,6 +1,7 @@
 """What a night runs besides the check, and what it keeps."""
 
 from datetime import UTC, datetime, timedelta
+from unittest import mock
 
 import pytest
 
@@ -8,13 +9,15 @@ from certificate.history.archive import Archive
 from chaos.drills import DRILLS
 from common.verdict import Finding, Verdict
 from environments.hours import Hours
-from environments.load import EnvironmentInvalid, load_environment
+from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Chaos
+from environments.roles import Role
 from nightly.rotation import RESTORE_TEST, list_due_drills
 from nightly.thinning import thin_out
 from tests.sabotage.features import SCENARIOS
 
 PASSED, FAILED = Finding(Verdict.PROVEN), Finding(Verdict.REFUTED, "down for 90 s")
+STOPPING = {"arbitrator-trap", "database-off", "everything-off"}
 
 
 def test_restore_test_runs_weekly_and_after_a_failure_each_night(nights):
@@ -58,7 +61,40 @@ def test_drills_that_the_file_prevents_are_left_out(nights):
     environment = nights.environment.model_copy(update={"chaos": Chaos(allowed=True)})
     names = {drill.name for drill in list_due_drills(environment, {}, nights.now)}
     assert ("worker-power" in names, "everything-off" in names) == (True, False)
-    assert len(list_due_drills(nights.environment, {}, nights.now)) > len(DRILLS) * 0.8
+    assert len(list_due_drills(nights.environment, {}, nights.now)) > len(DRILLS) * 0.7
+
+
+def list_left_out(environment, now):
+    """The drills that would be due if none of them stopped the database."""
+    with mock.patch("nightly.rotation.may_stop_database", return_value=False):
+        every = list_due_drills(environment, {}, now)
+    return {drill.name for drill in every} - {drill.name for drill in list_due_drills(environment, {}, now)}
+
+
+@pytest.mark.parametrize("design", ["lab", "ha", "nas"])
+def test_drills_that_stop_the_database_are_left_out(nights, design):
+    environment = load_environment(find_environment(design)).model_copy(update={"nightly": nights.environment.nightly})
+    assert list_left_out(environment, nights.now) == STOPPING
+
+
+def test_drills_of_the_only_copy_of_the_data_are_left_out(nights):
+    ndb = nights.environment.ndb.model_copy(update={"replicas": 1})
+    left_out = list_left_out(nights.environment.model_copy(update={"ndb": ndb}), nights.now)
+    assert left_out >= {*STOPPING, "data-node-killed", "data-node-power", "data-node-disk-full", "each-machine"}
+    assert "worker-power" not in left_out
+
+
+@pytest.mark.parametrize("role", [Role.NDB_DATA, Role.NDB_MANAGEMENT])
+def test_loss_of_a_host_with_too_much_of_the_database_is_left_out(nights, role):
+    environment = load_environment(find_environment("nas"))
+    together = {*environment.with_role(role), environment.with_role(Role.NDB_DATA)[0]}
+    first, *_, last = environment.hypervisor.host_names
+    machines = tuple(
+        one.model_copy(update={"host": first if one in together else last}) if one.role.startswith("ndb") else one
+        for one in environment.machines
+    )
+    crowded = environment.model_copy(update={"machines": machines, "nightly": nights.environment.nightly})
+    assert list_left_out(crowded, nights.now) == {*STOPPING, "hypervisor-lost"}
 
 
 @pytest.mark.parametrize("named", [(), ("worker-packet-loss",)])
