@@ -59,7 +59,7 @@ def restore(site, rows=ROWS):
     export, shell = site.folder.with_name("new"), LocalShell(rows)
     record, database = mock.Mock(source=site), mock.Mock(shell=shell, environment=ENVIRONMENT, create_statement="")
     record.survey.shell, record.survey.environment.nfs.export, database.site = shell, export, ENVIRONMENT.wordpress
-    record.survey.environment.nfs.server = None
+    record.survey.environment.nfs.server, database.nodes, database.account = None, [database], "`wordpress`@`%`"
     try:
         SiteRestored(record, database).apply()
     except ActionFailed:
