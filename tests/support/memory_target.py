@@ -56,6 +56,7 @@ OMITTED_ACTIONS = frozenset(
         "public forms opened",
         "backups declared",
         "machine backups declared",
+        "removed SQL nodes backed up",
         "site backed up",
     }
 )
