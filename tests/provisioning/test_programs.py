@@ -60,7 +60,9 @@ NOT_INSTALLED = {
         resize2fs rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat swapoff sync systemctl systemd-analyze
         systemd-detect-virt systemd-run tail tar tee timeout touch tr tune2fs umount uname uniq unshare wc xargs
     """,
-    "the shell": "case cd command echo eval exec exit export kill local mapfile printf read return set test trap wait",
+    "the shell": """
+        case cd command echo eval exec exit export if jobs kill local mapfile printf read return set test trap wait
+    """,
     "the cloud image: without them, haproof cannot log in": "cloud-init sudo",
     "run in a container, or on another computer": "busybox docker-entrypoint.sh haproof python qm ssh wget",
     "words of messages, subcommands and other languages": """
