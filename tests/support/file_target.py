@@ -135,11 +135,13 @@ def start_recorder(_, file):
 
 
 def plan(environment, probed=(), written=()):
-    return SimpleNamespace(
+    planned = SimpleNamespace(
+        with_route=lambda _: planned,
         sql_node=environment.with_role(Role.NDB_SQL)[0],
         probes=[SimpleNamespace(service=service, interval_s=INTERVAL_S) for service in probed],
         writers=[SimpleNamespace(kind=kind, interval_s=INTERVAL_S) for kind in written],
     )
+    return planned
 
 
 def refuse_network(event, _):
@@ -151,6 +153,7 @@ def install():
     session.open_session = site_session.open_session = open_session
     versions.read_component_versions = figures.measure_front_page = Mock(return_value={})
     monitor.build_commands, runner.save_logs = Mock(return_value={}), Mock()
+    runner.create_private_route = Mock()
     runner.spread_replicas = Mock(return_value="")
     monitor.ask_machines = lambda _, machines: [
         StateChange(subject=f"machine/{one.name}", state="silent", at_s=time.monotonic())
