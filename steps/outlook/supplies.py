@@ -12,6 +12,7 @@ from certificate.record import Usage
 from diagnosis.checks import FREE_MIN
 from environments.model import Machine
 from environments.roles import Role
+from provisioning.action import ActionFailed
 from provisioning.actions.machines import in_parallel
 from provisioning.actions.package_keys import DEBIAN_WITH_SQV, list_sources
 from provisioning.actions.sql_node import Database, quote_sql
@@ -26,6 +27,7 @@ from steps.outlook.restart import ETCD_FILE
 NOTICE = timedelta(days=90)
 ETCD_QUOTA_BYTES = 2 * 2**30  # etcd's default; beyond it, Kubernetes accepts no change
 NDB_USABLE = 0.95  # of DataMemory; NDB keeps the rest for restarts (MinFreePct)
+CHECKPOINTS_MAX = 2**31  # at this index, the data nodes stop
 INTEGER_BITS = {"tinyint": 8, "smallint": 16, "mediumint": 24, "int": 32, "bigint": 64}
 DATABASE_USAGE = """
 SET information_schema_stats_expiry = 0;
@@ -71,6 +73,16 @@ def measure_database(database: Database) -> Iterator[Usage]:
         yield Usage(name=f"the range of ids of {table}", share=shares[table], remedy="give its key a larger type")
 
 
+def measure_checkpoints(database: Database) -> Usage:
+    """The indexes of NDB's global checkpoints, which it never uses again; raises ActionFailed."""
+    status = str(database.query("SHOW ENGINE NDB STATUS"))
+    epoch = max(map(int, re.findall(r"latest_(?:trans_)?epoch=(\d+)", status)), default=0)
+    if not epoch:
+        raise ActionFailed("the SQL node shows no epoch of NDB", machine=database.machine.name, output=status)
+    remedy = "restore a backup into a new target, see docs/durability.md"
+    return Usage(name="the range of NDB's checkpoints", share=(epoch >> 32) / CHECKPOINTS_MAX, remedy=remedy)
+
+
 def measure_storages(target: Session) -> Iterator[Usage]:
     """The hypervisor's storages with the machines and their backups; raises HypervisorError."""
     environment = target.environment
@@ -108,6 +120,7 @@ def list_expiries(target: Session) -> Iterator[tuple[str, datetime, str]]:
 def measure(target: Session, outlook: Outlook) -> list[Usage]:
     """Adds the measurements to the certificate, and warns of what expires."""
     usage = [*measure_storages(target), *measure_nas(target), *measure_database(target.database)]
+    usage.append(measure_checkpoints(target.database))
     in_parallel(target.environment.machines, lambda machine: usage.extend([*measure_machine(target, machine)]))
     outlook.usage += sorted(usage, key=lambda one: one.name)
     now = datetime.now(UTC)
