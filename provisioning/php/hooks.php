@@ -21,3 +21,43 @@ function add_hook(string $hook, $callback, int $priority = 10, int $accepted_arg
     // The form that WP_Hook::build_preinitialized_hooks reads.
     $GLOBALS['wp_filter'][$hook][$priority][] = ['function' => $callback, 'accepted_args' => $accepted_args];
 }
+
+/** Calls `$callback` before the headers are sent. PHP keeps one such callback: a repeated call takes it back. */
+function call_before_headers(callable $callback): void
+{
+    static $callbacks = [];
+    if (!in_array($callback, $callbacks, true)) {
+        $callbacks[] = $callback;
+    }
+    header_register_callback(fn() => array_map('call_user_func', $callbacks));
+}
+
+/**
+ * Opens an output buffer that outlasts the hook `shutdown`, in which plugins still write.
+ *
+ * Plugins can close it: some do so in a loop until no buffer is left.
+ */
+function open_lasting_buffer(callable $handler, int $bytes_max): void
+{
+    static $levels;
+    if ($levels === null) {
+        $levels = [];
+        $flush_other_buffers = function () use (&$levels): void {
+            for ($level = ob_get_level(); $level > max([0, ...$levels]); $level--) {
+                ob_end_flush();
+            }
+        };
+        register_shutdown_function(function () use ($flush_other_buffers): void {
+            if (function_exists('remove_action') && remove_action('shutdown', 'wp_ob_end_flush_all', 1)) {
+                add_hook('shutdown', $flush_other_buffers, 1, 0);
+            }
+        });
+    }
+    ob_start(function (string $output, int $phase) use ($handler, &$levels): string {
+        if ($phase & PHP_OUTPUT_HANDLER_FINAL) {
+            array_pop($levels);
+        }
+        return $handler($output, $phase);
+    }, $bytes_max);
+    $levels[] = ob_get_level();
+}
