@@ -1,7 +1,10 @@
 """`[ndb]` and `[nfs]`: where the site keeps its rows and its files."""
 
 import logging
+import re
+from fnmatch import fnmatchcase
 from ipaddress import IPv4Address, IPv4Network
+from itertools import product
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import Field, field_validator, model_validator
@@ -10,6 +13,8 @@ from environments.sections.base import Section
 from environments.sections.downloads import AptSource
 
 LOG = logging.getLogger(__name__)
+CHECKPOINT_INTERVAL_MIN_MS = 200  # also the default, in ndb-config.ini.j2
+CONTENT_TABLES = ("wp_posts", "wp_postmeta", "wp_comments", "wp_users", "wp_usermeta", "wp_options", "wp_wc_orders")
 
 
 class Ndb(Section):
@@ -42,6 +47,36 @@ class Ndb(Section):
         dict[Annotated[str, Field(pattern=r"^[A-Z][A-Za-z]+$")], str],
         Field(description="more parameters of [ndbd default]"),
     ] = {}
+    tables_without_wait: Annotated[
+        tuple[Annotated[str, Field(pattern=r"^[\w*]{1,64}$")], ...],
+        Field(
+            description="tables whose writes are confirmed before they are on disk, such as a plugin's statistics; "
+            "`*` stands for any characters",
+            examples=[["wp_statistics_*"]],
+        ),
+    ] = ()
+
+    @field_validator("parameters")
+    @classmethod
+    def _check_checkpoint_interval(cls, parameters: dict[str, str]) -> dict[str, str]:
+        for name, value in parameters.items():
+            if name.lower() != "timebetweenglobalcheckpoints":
+                continue
+            number = re.fullmatch(r"([1-9]\d*)([kK]?)", value.strip())  # NDB reads a leading zero as octal
+            if not number or int(number[1]) * (1024 if number[2] else 1) < CHECKPOINT_INTERVAL_MIN_MS:
+                raise ValueError(
+                    f"{name} is {value!r}; expected {CHECKPOINT_INTERVAL_MIN_MS} or more milliseconds, because NDB "
+                    "stops for good after 2^31 checkpoints"
+                )
+        return parameters
+
+    @field_validator("tables_without_wait")
+    @classmethod
+    def _check_tables_without_wait(cls, patterns: tuple[str, ...]) -> tuple[str, ...]:
+        for pattern, table in product(patterns, CONTENT_TABLES):
+            if fnmatchcase(table, pattern):
+                raise ValueError(f"{pattern} includes {table}, whose writes must wait; name the tables of a plugin")
+        return patterns
 
 
 class Nfs(Section):

@@ -30,7 +30,7 @@ from provisioning.clients.private_route import RELAY, SshRoute, explain_failure
 from provisioning.clients.ssh import Shell
 from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
 from provisioning.nas.place import Place
-from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, read_code
+from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, count_processes, read_code
 from provisioning.php import extra_configuration as extra_configuration  # noqa: PLC0414 - its former place
 
 NAMESPACE = "default"
@@ -49,10 +49,6 @@ READINESS_PROBE = {**PROBE, "periodSeconds": 3, "failureThreshold": 3}
 # An interrupted copy starts again from the beginning: kubelet must not stop the container before its end.
 STARTUP_PROBE = {**PROBE, "periodSeconds": 2, "failureThreshold": READY_TIMEOUT_S // 2}
 WARM_UP = read_code(SOURCES / "warm-up.php")
-# Apache's default of 150 processes takes more than 4 GiB when pages pile up, as while the file server restarts.
-# The kernel then kills the whole container, and the next replica gets its visitors. With a process per 100 MiB of a
-# worker, two replicas have room there, as they need while another worker is down.
-PROCESSES_MAX, MIB_PER_PROCESS = 150, 100
 # PHP's default of 2 MB refuses most photos. Values in .htaccess override these.
 UPLOAD_LIMITS = ("php_value upload_max_filesize 16M", "php_value post_max_size 20M")
 FAILURE_REASONS = {"FailedMount", "FailedScheduling", "Failed", "BackOff", "FailedCreatePodSandBox"}
@@ -109,8 +105,7 @@ def create_manifests(
         "PHP_INI_SCAN_DIR": f":{FOLDER}",  # the empty entry stands for the image's own folder
         "HAPROOF_HOST": environment.edge.public_host if environment.edge else str(site.vip),  # for scheduler.php
     }
-    memory_mib = min(machine.memory_mib for machine in environment.with_role(Role.WORKER))
-    directives = [f"MaxRequestWorkers {min(memory_mib // MIB_PER_PROCESS, PROCESSES_MAX)}", *UPLOAD_LIMITS]
+    directives = [f"MaxRequestWorkers {count_processes(environment)}", *UPLOAD_LIMITS]
     directives.append(f"Include {FOLDER}/apache.conf")
     volumes: list[dict[str, Any]] = [
         {"name": "wordpress-persistent-storage", "persistentVolumeClaim": {"claimName": CLAIM}},

@@ -16,6 +16,7 @@ from provisioning.action import ActionFailed, Interruption
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.ndb import NdbCluster, Running
 from provisioning.clients.ssh import CommandResult, Shell
+from provisioning.durability import table
 
 READY_TIMEOUT_S = 120
 PORT = 3306
@@ -36,6 +37,9 @@ def quote_sql(text: str) -> str:
 def quote_schema(name: str) -> str:
     """A schema's name, escaped for GRANT, where `_` and `%` are wildcards."""
     return "`" + re.sub(r"([_%\\])", r"\\\1", name).replace("`", "``") + "`"
+
+
+GRANT_CLOCK = f"GRANT SELECT, INSERT, UPDATE ON {quote_schema(table.SCHEMA)}.*"
 
 
 class QueryRefused(ActionFailed, FailureSeen):
@@ -86,6 +90,7 @@ class Database:
         account = f"{self.site.database_user}@{self.site.database_clients}"
         schema = quote_schema(self.site.database).replace("`", "")
         own = (f"GRANT USAGE ON *.* TO {account}", f"GRANT ALL PRIVILEGES ON {schema}.* TO {account}")
+        own = (*own, f"{GRANT_CLOCK.replace('`', '')} TO {account}")
         # Accounts are in each server's own tables; with this privilege, the data nodes keep one for all SQL nodes.
         return (*own, f"GRANT {SHARED} ON *.* TO {account}") if len(self.nodes) > 1 else own
 
@@ -136,6 +141,10 @@ class Database:
         """Whether the site's schema exists."""
         name = quote_sql(self.site.database)
         return bool(self.query(f"SELECT 1 FROM information_schema.schemata WHERE schema_name = {name}"))
+
+    def has_clock(self) -> bool:
+        """Whether the table exists by which writes wait for the disks, and is kept in memory only."""
+        return bool(self.query(table.FIND_CLOCK))
 
     def run_as_site_account(self, sql: str, *, machine: Machine, address: IPv4Address, password: str) -> CommandResult:
         """Run `sql` at `address` as the site's account, from `machine`; raises Unreachable.
@@ -199,7 +208,7 @@ class Database:
 
 @dataclass(frozen=True)
 class DatabaseDeclared:
-    """Creates the schema and the site's account, and lets only the machine's root log in as MySQL's root."""
+    """Creates the schemas and the site's account, and lets only the machine's root log in as MySQL's root."""
 
     database: Database
     running_machines: Callable[[], Collection[Machine]]
@@ -229,8 +238,11 @@ class DatabaseDeclared:
             yield f"let {database.machine.name} take one id at a time", f"SET GLOBAL {RESERVED_IDS} = 1;\n"
         if not database.exists():
             yield f"create the database {site.database}", database.create_statement
+        if database is self.database and not database.has_clock():  # NDB gives it to the other SQL nodes
+            yield f"create the table {table.CLOCK}, by which writes wait for the disks", table.CREATE_CLOCK
         share = f"GRANT {SHARED} ON *.* TO {account};\n" if len(database.nodes) > 1 else ""
-        grant = f"GRANT ALL PRIVILEGES ON {quote_schema(site.database)}.* TO {account};\n{share}"
+        grant_clock = f"{GRANT_CLOCK} TO {account};\n"
+        grant = f"GRANT ALL PRIVILEGES ON {quote_schema(site.database)}.* TO {account};\n{grant_clock}{share}"
         if not any((found.user, found.host) == (site.database_user, site.database_clients) for found in accounts):
             yield f"create the user {account}", f"CREATE USER {account} IDENTIFIED BY {password};\n{grant}"
             return
@@ -250,6 +262,10 @@ class DatabaseDeclared:
             else:
                 yield f"{step}; replicas use the old one until they are replaced", statement
         granted, declared = {*database.granted()}, {*database.grants}
+        # Without REVOKE, which would fail the site's queries for a moment.
+        if missing := {grant for grant in declared - granted if grant.startswith(GRANT_CLOCK.replace("`", ""))}:
+            yield f"let {account} read NDB's checkpoints", grant_clock
+            granted |= missing
         if share and granted == {grant for grant in declared if SHARED not in grant}:
             yield f"share {account} with all SQL nodes", share
         elif granted != declared:

@@ -17,6 +17,12 @@ MAIL_FOLDER = "/etc/haproof-mail"  # has the secrets that mail.php reads
 SUFFIXES = (".php", ".conf", ".ini", ".sh")
 # What `edge.public_forms` opens: the scripts that forms are sent to, and static files that public pages load.
 OPEN_PATHS = ("wp-admin/admin-ajax.php", "wp-admin/admin-post.php", "wp-admin/css", "wp-admin/images", "wp-admin/js")
+# Apache's default of 150 processes takes more than 4 GiB when pages pile up, as while the file server restarts.
+# The kernel then kills the whole container, and the next replica gets its visitors. With a process per 100 MiB of a
+# worker, two replicas have room there, as they need while another worker is down.
+PROCESSES_MAX, MIB_PER_PROCESS = 150, 100
+# A lost data node stops checkpoints for five heartbeats and the arbitration, of 7.5 s. Writers wait 10 s longer.
+WAIT_LIMIT_MIN_S, WAIT_AFTER_HEARTBEATS_S = 30, 17.5
 
 
 def read_files() -> dict[str, str]:
@@ -49,15 +55,25 @@ def list_refused_files(site: Path) -> list[str]:
     return sorted(str(path) for path in paths if pattern.search(f"/{path}"))
 
 
+def count_processes(environment: Environment) -> int:
+    """How many requests a replica serves at once."""
+    memory_mib = min(machine.memory_mib for machine in environment.with_role(Role.WORKER))
+    return min(memory_mib // MIB_PER_PROCESS, PROCESSES_MAX)
+
+
 def create_settings(environment: Environment) -> dict[str, Any]:
     """What `setting()` of hooks.php returns. It has no secrets. The first of `hosts` is the public host."""
     site, edge, mail = environment.wordpress, environment.edge, environment.mail
+    heartbeat_s = environment.ndb.heartbeat_interval_ms / 1000
     return {
         "vip": str(site.vip),
         "hosts": [edge.public_host, *edge.former_hosts] if edge else [],
         "open_paths": OPEN_PATHS,  # also while Access protects them: an owner may open them at Cloudflare
         "has_one_sql_node": len(environment.with_role(Role.NDB_SQL)) == 1,
         "internet_access": site.internet_access,
+        "processes": count_processes(environment),
+        "wait_limit_s": max(WAIT_LIMIT_MIN_S, 5 * heartbeat_s + WAIT_AFTER_HEARTBEATS_S),
+        "tables_without_wait": environment.ndb.tables_without_wait,
         "mail": mail.model_dump(include={"host", "port", "security", "user", "sender"}) if mail else None,
     }
 

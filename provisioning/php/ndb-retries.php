@@ -39,6 +39,7 @@ class RetryingDatabase extends \wpdb
     public function __get($name)
     {
         if ($name === 'dbh') {
+            do_action('haproof_database_handle');
             $this->is_session_known = Transaction::of($this)->sees_all_statements = false;
         }
         return parent::__get($name);

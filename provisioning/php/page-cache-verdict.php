@@ -4,6 +4,8 @@
 namespace Haproof\PageCache;
 
 use function Haproof\add_hook;
+use function Haproof\call_before_headers;
+use function Haproof\open_lasting_buffer;
 
 require_once __DIR__ . '/page-cache-failures.php';
 require_once __DIR__ . '/page-cache-variants.php';
@@ -27,7 +29,8 @@ final class Verdict
     private Variants $variants;
     private bool $has_whole_copy;
     private string $refusal = '';
-    private int $buffer_level = 0; // zero without a buffer
+    private bool $has_buffer = false;
+    private bool $has_released = false; // a part of the body, which an outer buffer may still hold
     private bool $has_footer = false;
     private bool $is_finishing = false;
     private int $final_status = 0; // of a page that was made without a fatal error
@@ -51,48 +54,39 @@ final class Verdict
         }
         register_shutdown_function(fn() => $verdict->prepare_shutdown());
         header('X-Haproof-Refusal: ' . UNCHECKED); // a plugin may replace the callback
-        header_register_callback(fn() => $verdict->is_checked || $verdict->refuse_unchecked());
+        call_before_headers(fn() => $verdict->is_checked || $verdict->refuse_unchecked());
     }
 
-    /** Plugins can close it: some do so in a loop until no buffer is left. */
     private function start_buffer(): void
     {
-        if (!$this->buffer_level && !headers_sent()) {
-            ob_start(fn($body, $phase) => $this->release($body, $phase), STORED_BYTES_MAX);
-            $this->buffer_level = ob_get_level();
+        if (!$this->has_buffer && !headers_sent()) {
+            open_lasting_buffer(fn($body, $phase) => $this->release($body, $phase), STORED_BYTES_MAX);
+            $this->has_buffer = true;
         }
     }
 
-    /** Runs before WordPress's own shutdown, which would close the buffer while plugins may still write. */
+    /** Runs before WordPress's own shutdown. */
     private function prepare_shutdown(): void
     {
         $this->is_finishing = true;
         if (!headers_sent()) {
             report_failure(); // PHP destroys $wpdb before it closes buffers
         }
-        if (function_exists('remove_action') && remove_action('shutdown', 'wp_ob_end_flush_all', 1)) {
-            add_hook('shutdown', fn() => $this->flush_inner_buffers(), 1, 0);
-        }
+        // After the buffers of plugins are closed.
+        add_hook('shutdown', fn() => $this->final_status = has_fatal_error() ? 0 : (int) http_response_code(), 1, 0);
         if (function_exists('apply_filters') && apply_filters(REFUSING_FILTER, false)) {
             $this->refusal = 'sets the filter ' . REFUSING_FILTER;
         }
     }
 
-    private function flush_inner_buffers(): void
-    {
-        for ($level = ob_get_level(); $level > $this->buffer_level; $level--) {
-            ob_end_flush();
-        }
-        $this->final_status = has_fatal_error() ? 0 : (int) http_response_code();
-    }
-
     private function release(string $body, int $phase): string
     {
-        if ($phase & PHP_OUTPUT_HANDLER_FINAL) {
-            $this->buffer_level = 0;
-            if ($this->is_finishing && !($phase & PHP_OUTPUT_HANDLER_CLEAN) && !headers_sent()) {
+        $this->has_buffer = !($phase & PHP_OUTPUT_HANDLER_FINAL);
+        if (!($phase & PHP_OUTPUT_HANDLER_CLEAN)) {
+            if (!$this->has_buffer && $this->is_finishing && !$this->has_released && !headers_sent()) {
                 $this->check($body);
             }
+            $this->has_released = $this->has_released || $body !== '';
         }
         return $body;
     }

@@ -63,6 +63,6 @@ if (isset($_SERVER['HTTP_X_HAPROOF_STEP'])) { // the request has come through a 
         PageCache\Verdict::start();
     } elseif (isset($_SERVER['HTTP_X_HAPROOF_COPY'])) { // status 404 would remove the copy
         require_once __DIR__ . '/page-cache-failures.php';
-        header_register_callback(fn() => http_response_code() >= 400 && PageCache\report_failure());
+        call_before_headers(fn() => http_response_code() >= 400 && PageCache\report_failure());
     }
 }

@@ -4,6 +4,7 @@
 namespace Haproof;
 
 require_once __DIR__ . '/hooks.php';
+require_once __DIR__ . '/saving.php'; // first, so that its output buffer is the outermost one
 require_once __DIR__ . '/page-cache.php';
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';

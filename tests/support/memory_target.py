@@ -29,6 +29,7 @@ from provisioning.action import Action, ActionFailed
 from provisioning.actions.machines import REMOVED_TAG
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.settings import password_digest
+from provisioning.actions.sql_node import GRANT_CLOCK
 from provisioning.backup.rebuild import STAGING, SiteSource
 from provisioning.build import Reporter, run_actions
 from provisioning.clients.cloudflare import ORIGIN_TIMEOUTS, IngressRule, Record, Tunnel
@@ -94,6 +95,7 @@ class Store:
     """Content of an NDB cluster by schema; a schema without tables has no site."""
 
     schemas: dict[str, Site | None] = field(default_factory=dict)
+    has_clock: bool = False
 
 
 @dataclass
@@ -127,6 +129,7 @@ class Disk:
     grants: dict[str, str] = field(default_factory=dict)
     marks: dict[str, str] = field(default_factory=dict)
     shared_accounts: set[str] = field(default_factory=set)
+    clock_accounts: set[str] = field(default_factory=set)
     virtual_addresses: tuple[str, ...] = ()
     target_record: str = ""
     restored: str = ""
@@ -825,8 +828,9 @@ class Commands:
                 if user in own_values:
                     other_values[user] = copy.copy(own_values[user])
             other.shared_accounts.add(user)
+            other.clock_accounts = other.clock_accounts - {user} | disk.clock_accounts & {user}
 
-    def _run_statement(  # noqa: PLR0911, PLR0912 - one case for each statement
+    def _run_statement(  # noqa: PLR0911, PLR0912, PLR0915 - one case for each statement
         self, statement: str, store: Store | None, disk: Disk
     ) -> list[str]:
         user = re.search(r"'([^']+)'@'([^']+)'", statement)
@@ -844,6 +848,13 @@ class Commands:
             case ["SELECT", "user,", "host,", *_]:
                 account_rows = (f"{account}\t172.31.0.%\tcaching_sha2_password" for account in disk.accounts)
                 return ["root\tlocalhost\tauth_socket", *account_rows]
+            case ["SELECT", "table_comment", *_]:
+                return ["NDB_TABLE=NOLOGGING=1"] if store and store.has_clock else []
+            case ["CREATE", "DATABASE", *_, "`haproof_clock`"]:
+                assert store is not None
+                store.has_clock = True
+            case ["GRANT", "SELECT,", *_]:
+                disk.clock_accounts.add(name)
             case ["SELECT", "table_name", *_] if "engine <> 'ndbcluster'" in statement:
                 return sorted(disk.local_tables)
             case ["SELECT", "table_name", *_]:
@@ -864,6 +875,8 @@ class Commands:
                 schema = disk.grants.get(name, "")
                 grants = [f"GRANT USAGE ON *.* TO {name}@172.31.0.%"]
                 grants += [f"GRANT NDB_STORED_USER ON *.* TO {name}@172.31.0.%"] if name in disk.shared_accounts else []
+                if name in disk.clock_accounts:
+                    grants.append(f"{GRANT_CLOCK} TO {name}@172.31.0.%")
                 return [*grants, f"GRANT ALL PRIVILEGES ON {schema}.* TO {name}@172.31.0.%"] if schema else grants
             case ["CREATE", "DATABASE", *_]:
                 schema = statement.split("`")[1]
@@ -878,6 +891,7 @@ class Commands:
             case ["REVOKE", *_]:
                 disk.grants.pop(name, None)
                 disk.shared_accounts.discard(name)
+                disk.clock_accounts.discard(name)
             case ["GRANT", "NDB_STORED_USER", *_]:
                 disk.shared_accounts.add(name)
             case ["GRANT", *_]:
