@@ -36,6 +36,8 @@ pytest_plugins = [
     "steps.site.nas",
     "steps.site.wordpress",
     "steps.site.scripts",
+    "steps.durability",
+    "steps.flushes",
     "steps.site.hosting",
     "steps.site.public_host",
     "steps.site.administration",

@@ -12,6 +12,8 @@ from certificate.names import name_figure
 from certificate.promises import Promise
 from certificate.verdict import (
     CURRENT_RULES,
+    DURABILITY,
+    LOST,
     OWN_DRILL,
     EvaluatedPromise,
     Outcome,
@@ -90,6 +92,11 @@ class ScenarioRecord(CertificateModel):
     def is_own(self) -> bool:
         """Whether this is a drill that the owner wrote."""
         return OWN_DRILL in self.tags
+
+    def tests(self, promise: str) -> bool:
+        """Whether it is evidence about a promise: it has its tag, or has lost a write."""
+        has_lost = self.verdict is Verdict.REFUTED and LOST in self.reason
+        return promise in self.promises or (promise == DURABILITY and has_lost)
 
 
 class SlowerFigure(CertificateModel):
@@ -170,7 +177,7 @@ def with_verdicts(
     """The promises with the verdicts that follow from the scenarios."""
     rows = []
     for row in promises:
-        related = [scenario for scenario in scenarios if row.promise.id in scenario.promises]
+        related = [scenario for scenario in scenarios if scenario.tests(row.promise.id)]
         finding = evaluate(row.promise, related, row.limit, rules).finding
         changes = {"verdict": finding.verdict, "reason": finding.reason, "by_design": finding.by_design}
         rows.append(row.model_copy(update=changes))
@@ -309,7 +316,7 @@ class Record(CertificateModel, Versioned):
 
     def of(self, promise: str) -> tuple[ScenarioRecord, ...]:
         """The scenarios that test a promise, in the order of the features."""
-        return tuple(scenario for scenario in self.scenarios if promise in scenario.promises)
+        return tuple(scenario for scenario in self.scenarios if scenario.tests(promise))
 
     def with_computed_verdicts(self) -> "Record":
         """The same run, with the verdict of each promise and the run's outcome computed from its scenarios."""

@@ -11,6 +11,8 @@ from provisioning.action import read_response_body
 
 DRILL, POWER_CUT, CORE = "drill", "power_cut", "core"  # tags of scenarios
 OWN_DRILL = "own_drill"  # the tag of a drill that the owner wrote; it is evidence for no promise
+DURABILITY = "P14"  # the promise that a lost write refutes, in any drill
+LOST = "acknowledged and lost"  # in the reason of such a drill
 
 
 class Rules(IntEnum):
@@ -20,6 +22,7 @@ class Rules(IntEnum):
     DRILLS_DECIDE = 2  # a scenario repeats its drill's result, and every core drill is needed
     EFFECTS_SEEN = 3  # a fault must be seen to take effect, and a recovery must last
     EXCUSES_SEEN = 4  # a lost write or an old page needs its excuse in the record; the owner's drills must have run
+    NO_LOST_WRITES = 5  # no lost write has an excuse
 
     @property
     def warning(self) -> str:
@@ -28,6 +31,7 @@ class Rules(IntEnum):
             Rules.STEPS_DECIDE: "a drill had failed or a core drill was missing",
             Rules.DRILLS_DECIDE: "a fault had no effect or errors went on after it",
             Rules.EFFECTS_SEEN: "writes were lost while a data node ran, or the site stayed slow",
+            Rules.EXCUSES_SEEN: "a power cut of all data nodes lost acknowledged writes",
         }.get(self, "")
         return flaw and (
             f"This certificate follows earlier rules, which could certify a target although {flaw}. "
@@ -35,7 +39,7 @@ class Rules(IntEnum):
         )
 
 
-CURRENT_RULES = Rules.EXCUSES_SEEN
+CURRENT_RULES = Rules.NO_LOST_WRITES
 
 
 class Outcome(StrEnum):

@@ -47,7 +47,7 @@ from chaos.own.sentences import format_sentences
 from chaos.planning import DrillNotStarted, describe_plan
 from chaos.record.history import History, HistoryError
 from chaos.runner import DrillRun, build_command, plan_drill
-from chaos.schedule import create_drill, create_schedule, list_data_machines, reduce_schedule
+from chaos.schedule import create_drill, create_schedule, reduce_schedule
 from chaos.state import UNREACHABLE_ERRORS, TargetState
 from common.estimate import Durations, WorkEstimate
 from common.formats import FORMAT
@@ -245,7 +245,7 @@ def inject_fault(
         machines = select_machines(target, roles, chosen_seed)
         machines = machines[:1] if get_kind(fault).hits_host else machines  # that hits the others, too
         steps = [FaultStep(fault, machine.name, hold, peers=peers) for machine in machines]
-        drill = create_drill(steps, chosen_seed, list_data_machines(roles))
+        drill = create_drill(steps, chosen_seed)
         result = _run_drill(session, healer, drill, chosen_seed, repeat_command, out)
     raise typer.Exit(EXIT[result.finding.verdict])
 
@@ -264,7 +264,7 @@ def storm(chaos: str, env: str, seed: int | None, drills: int, duration: float, 
         if shrink and result.finding.verdict is Verdict.REFUTED:
 
             def fails(steps: Sequence[FaultStep]) -> bool:
-                part = create_drill(steps, chosen_seed, list_data_machines(roles))
+                part = create_drill(steps, chosen_seed)
                 typer.echo(f"trying: {part.description}", err=True)
                 finding = _run_drill(session, healer, part, chosen_seed, repeat_command, out).finding
                 return finding.verdict is Verdict.REFUTED

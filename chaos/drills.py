@@ -53,7 +53,7 @@ from chaos.services import VISITORS as VISITORS
 from chaos.services import WRITES as WRITES
 from chaos.timers import Budget, data_node_killed, data_node_unreachable, outage_until_restart, service_restart
 
-# Writes of the last two seconds may be in no data node's log yet (NDB's manual, TimeBetweenGlobalCheckpoints).
+# By default, NDB saves so often what it has confirmed from memory (its manual, TimeBetweenGlobalCheckpoints).
 CHECKPOINT_S = 2.0
 
 
@@ -64,8 +64,8 @@ class FaultStep:
     `fault` is a name in `chaos.faults.kinds.KINDS`. `selector` is a key of `chaos.faults.selection.CANDIDATES`, or a
     machine's name. `count` is the number of machines to select, or -1 for all; it is ignored for a name, and for groups
     such as “everything” (`GROUPS` in the same module), which always mean all of their machines. `peers` selects the
-    machines that a partition cuts them off from. `may_lose_data`: the fault stops all data nodes at the same time, so
-    the newest writes may be lost.
+    machines that a partition cuts them off from. `may_lose_data`: the fault stops all data nodes, so a target
+    that does not wait for its disks loses its newest writes.
     """
 
     fault: str
@@ -83,8 +83,7 @@ class Drill:
 
     The faults are injected `rounds` times, each time into other machines, with a recovery in between. With 0 rounds,
     every machine or host has a round, and `budgets` is called for each round.
-    `description` is also the step that runs the drill in a scenario. `loss_window_s`: if a fault `may_lose_data`,
-    writes that were acknowledged up to so many seconds before it may be lost.
+    `description` is also the step that runs the drill in a scenario.
     `core`: one of the few drills that together test every promise about failures, and show what the loss of each
     machine of the baseline design costs visitors. A certification needs all of these.
     `own_step`: the drill's scenario runs it by a step that also looks at the target, instead of by `description`.
@@ -100,7 +99,6 @@ class Drill:
     steps: tuple[FaultStep, ...]
     budgets: BudgetFunction
     rounds: int = 1
-    loss_window_s: float = 0.0
     core: bool = False
     own_step: bool = False
     scenario: str = ""
@@ -119,6 +117,11 @@ class Drill:
         if step.fault == "power cut":
             return f'the power of "{step.selector}" is cut for {step.hold_s:g} seconds'
         return f'"{step.selector}" has the fault "{step.fault}" for {step.hold_s:g} seconds'
+
+    @property
+    def loss_window_s(self) -> float:
+        """The seconds of writes that it costs a target which does not wait for its disks. That fails the drill."""
+        return CHECKPOINT_S if any(step.may_lose_data for step in self.steps) else 0.0
 
     @property
     def hold_s(self) -> float:
@@ -309,7 +312,6 @@ DRILLS: Mapping[str, Drill] = {
                 FaultStep("power cut", "data node", 25, after_s=15, may_lose_data=True),
             ),
             arbitrator_budgets,
-            loss_window_s=CHECKPOINT_S,
         ),
         Drill(
             "sql-power",
@@ -397,14 +399,12 @@ DRILLS: Mapping[str, Drill] = {
             "the whole of the database loses its power",
             (FaultStep("power cut", "database", 15, may_lose_data=True),),
             lambda context: dict.fromkeys((*DATA, "write/post", *PAGES), compute_database_restart(context)),
-            loss_window_s=CHECKPOINT_S,
         ),
         Drill(
             "everything-off",
             "everything loses its power at once",
             (FaultStep("power cut", "everything", 10, may_lose_data=True),),
             cold_start_budgets,
-            loss_window_s=CHECKPOINT_S,
             core=True,
         ),
         # Hosts

@@ -17,13 +17,14 @@ from chaos.timers import Timers
 from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.placement import place_machines, select_arbitrators
-from environments.roles import ROLES, Role
+from environments.roles import Role
 from environments.target import Target
 from provisioning.session import Session
 
 # Seconds after the planned end of a fault injected over SSH: if it is still there, a timer on the machine undoes it.
 EXPIRES_AFTER_S = 60.0
 INJECTION_S = 10.0  # by so much a hypervisor that stops many machines may prolong a fault
+SPARING_FAULTS = ("/var/log full", "/var/log out of inodes", "hypervisor emptied")  # no member of NDB stops
 REFUSED = "refused: "  # starts the reason why a drill that could do harm is not tested
 
 
@@ -216,25 +217,25 @@ def estimate_fault_times_s(environment: Environment, drill: Drill) -> list[float
     return times_s
 
 
-def may_stop_database(environment: Environment, drill: Drill) -> bool:
-    """Whether NDB may have to restart from its disks; needs no target. Raises TargetUnavailable.
+def stops_database(environment: Environment, faults: Sequence[PlannedFault]) -> bool:
+    """Whether NDB may have to restart from its disks after these faults.
 
-    Some drills bring that about in every design. Others do if one host or machine has too much of the database.
+    Some faults bring that about in every design. Others do if one host or machine has too much of the database.
     """
-    if drill.loss_window_s:
-        return True
-    roles, arbitrators = _assume_roles(environment), select_arbitrators(environment)
-    for number in range(count_rounds(drill, roles)):
-        lost = {
-            machine
-            for fault in select_targets(drill, roles, 0, number)
-            if fault.kind.takes_down or fault.step.peers or fault.step.selector == ROLES[Role.NDB_DATA].selector
-            for machine in fault.machines
-        }
-        data_nodes = lost.intersection(roles.with_role(Role.NDB_DATA))
-        if len(data_nodes) >= environment.ndb.replicas or (data_nodes and lost.intersection(arbitrators)):
-            return True
-    return False
+    lost = {machine for fault in faults if fault.kind.name not in SPARING_FAULTS for machine in fault.machines}
+    data_nodes = lost.intersection(environment.with_role(Role.NDB_DATA))
+    return (
+        any(fault.step.may_lose_data for fault in faults)
+        or len(data_nodes) >= environment.ndb.replicas
+        or bool(data_nodes and lost.intersection(select_arbitrators(environment)))
+    )
+
+
+def may_stop_database(environment: Environment, drill: Drill) -> bool:
+    """Whether any round of a drill `stops_database`; needs no target. Raises TargetUnavailable."""
+    roles = _assume_roles(environment)
+    rounds = (select_targets(drill, roles, 0, number) for number in range(count_rounds(drill, roles)))
+    return any(stops_database(environment, faults) for faults in rounds)
 
 
 def _assume_roles(environment: Environment) -> RoleSnapshot:

@@ -47,6 +47,7 @@ from chaos.planning import (
     list_targets,
     plan_rounds,
     select_targets,
+    stops_database,
 )
 from chaos.progress import follow_record
 from chaos.record.help import FRESH_PORTS, HELP, record_later_help
@@ -266,6 +267,8 @@ class DrillEngine(ABC, Generic[Data]):
         context = BudgetContext(timers, roles, targets, self.drill.hold_s)
         budgets = self.drill.budgets(context) if self.drill.rounds else {}
         write_plan = self._plan_writes(drill_data, budgets.get("write/upload", NO_OUTAGE).total_s)
+        if write_plan and self._stops_database(rounds):
+            write_plan = write_plan.model_copy(update={"awaits_disk": True})
         writers = write_plan.writers if write_plan else ()
         intervals_s = {probe.service: probe.interval_s for probe in probe_plan.probes} | {
             f"write/{writer.kind}": writer.interval_s for writer in writers
@@ -279,7 +282,6 @@ class DrillEngine(ABC, Generic[Data]):
                 seed=self.seed,
                 command=self.command,
                 at_s=self._began_s,
-                loss_window_s=self.drill.loss_window_s,
                 intervals_s=intervals_s,
                 roles={machine.name: machine.role for machine in self.session.environment.machines},
             )
@@ -371,6 +373,10 @@ class DrillEngine(ABC, Generic[Data]):
     @abstractmethod
     def _list_events(self, selector: str) -> Events:
         """The events of Kubernetes that match this field selector."""
+
+    def _stops_database(self, rounds: Sequence[Sequence[PlannedFault]]) -> bool:
+        """Whether NDB may have to restart from its disks."""
+        return False
 
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
         """States that are recorded before the first fault, by their subjects."""
@@ -683,6 +689,9 @@ class DrillRun(DrillEngine[DrillData]):
             return plan
         return plan.model_copy(update={"at_sql_nodes": plan_writes_at_sql_nodes(self.session.environment, drill_data)})
 
+    def _stops_database(self, rounds: Sequence[Sequence[PlannedFault]]) -> bool:
+        return any(stops_database(self.session.environment, faults) for faults in rounds)
+
     def _read_owners(self) -> Mapping[str, str]:
         return self._target.owners() if self.drill.splits else {}
 
@@ -729,7 +738,6 @@ def record_fault(event_writer: EventWriter, fault: PlannedFault, step: FaultEven
         name=fault.kind.name,
         targets=tuple(machine.name for machine in fault.machines),
         at_s=at_s or time.monotonic(),
-        may_lose_data=fault.step.may_lose_data,
         host=fault.kind.host,
     )
     event_writer.record(event, durable=True)

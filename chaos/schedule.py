@@ -1,16 +1,15 @@
 """Random schedules of overlapping faults, repeatable by their seed; a failing one can be reduced."""
 
 import random
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from chaos.budgets import DATABASE_RECOVERY_S, SQL_NODE_JOIN_S, BudgetContext
-from chaos.drills import CHECKPOINT_S, Drill, FaultStep
+from chaos.drills import Drill, FaultStep
 from chaos.faults.kinds import KINDS
 from chaos.faults.selection import NoSuchTarget, RoleSnapshot, select_machines
 from chaos.services import DATA, VISITORS
 from chaos.timers import Budget, machine_restart, node_start_times
-from environments.roles import Role
 
 HOLD_MIN_S, HOLD_MAX_S = 5.0, 30.0
 TRIES = 100  # random faults that are tried until the schedule is full
@@ -56,29 +55,14 @@ def create_schedule(roles: RoleSnapshot, seed: int, steps: int, duration_s: floa
         step = FaultStep(fault, machine.name, hold_s, after_s, peers=selector if fault == "partition" else "")
         if _fits(step, planned, roles, down_max):
             planned.append(step)
-    return create_drill(planned, seed, list_data_machines(roles))
+    return create_drill(planned, seed)
 
 
-def list_data_machines(roles: RoleSnapshot) -> frozenset[str]:
-    """The machines whose simultaneous loss may cost data: data nodes and the arbitrator."""
-    return frozenset(machine.name for machine in roles.with_role(Role.NDB_DATA, Role.NDB_MANAGEMENT))
-
-
-def create_drill(steps: Sequence[FaultStep], seed: int, data_machines: Collection[str] = ()) -> Drill:
-    """The drill of a schedule. After all faults, the target may take as long as for a cold start.
-
-    No write may be lost, except those since the last checkpoint if several `data_machines` are down at the same time.
-    """
-
-    def may_lose_data(step: FaultStep) -> bool:
-        return step.selector in data_machines and any(
-            other is not step and other.selector in data_machines and _overlap(step, other) for other in steps
-        )
-
-    marked = [replace(step, may_lose_data=may_lose_data(step)) for step in steps]
-    ordered = tuple(sorted(marked, key=lambda step: (step.after_s, step.selector)))
+def create_drill(steps: Sequence[FaultStep], seed: int) -> Drill:
+    """The drill of a schedule. After all faults, the target may take as long as for a cold start."""
+    ordered = tuple(sorted(steps, key=lambda step: (step.after_s, step.selector)))
     description = "; ".join(f"{s.fault} of {s.selector} at {s.after_s:g} s for {s.hold_s:g} s" for s in ordered)
-    return Drill(f"schedule-{seed}", description, ordered, _budgets, loss_window_s=CHECKPOINT_S)
+    return Drill(f"schedule-{seed}", description, ordered, _budgets)
 
 
 def reduce_schedule(steps: Sequence[FaultStep], fails: Callable[[Sequence[FaultStep]], bool]) -> tuple[FaultStep, ...]:

@@ -2,7 +2,7 @@
 Feature: The database
   P5: the database is replicated and tolerates the loss of a data node. P6: it lives outside of Kubernetes. P11: the
   site's user comes only from the cluster's network and sees only its own schema. P12: what is configured survives a
-  reboot.
+  reboot. P14: no confirmed write is lost in any power cut.
 
   Rule: All members take part, and the data nodes hold replicas of each other
 
@@ -74,12 +74,12 @@ Feature: The database
       When a row is written to it, and each data node in turn is stopped meanwhile
       Then the row was read back with every one of them stopped
 
-    @drill @power_cut @P5
+    @drill @power_cut @P5 @P14
     Scenario: All machines of the database lose their power at once
       Given visitors and editors at work
       When the whole of the database loses its power
       Then the data are there again within the time that the target's timers allow
-      And nothing is lost but what the database's last checkpoint did not hold yet
+      And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
     @disruptive @P5

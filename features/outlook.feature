@@ -1,6 +1,7 @@
 Feature: Faults that wait
   The site works now. P12: it also would after any restart. P3: a lost replica would be replaced. P5: the data would
-  be there again. No promise demands the other scenarios: they are reported on their own.
+  be there again. P14: no confirmed write would be lost. No promise demands the other scenarios: they are reported on
+  their own.
 
   Rule: Every part would come back, with all its data
 
@@ -18,7 +19,7 @@ Feature: Faults that wait
     Scenario: A new replica would be like the others
       Then Kubernetes would accept a new replica, and leave it unchanged
 
-    @acceptance @database @P5
+    @acceptance @database @P5 @P14
     Scenario: The site's tables are written to disk
       Then the data nodes write every table of the site to disk
 

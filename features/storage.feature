@@ -1,7 +1,7 @@
 @storage
 Feature: Files on NFS
   P7: files persist on NFS: no loss of information, the same content whichever replica answers. P8: the network of the
-  cluster is isolated from other systems. P12: what is configured survives a reboot.
+  cluster is isolated from other systems. P12: what is configured survives a reboot. P14: no confirmed write is lost.
 
   Rule: The export is for the Kubernetes nodes, and for no other machine
 
@@ -41,7 +41,7 @@ Feature: Files on NFS
 
   Rule: What was acknowledged is not lost, and what waits goes on
 
-    @acceptance @P7
+    @acceptance @P7 @P14
     Scenario: What is acknowledged is on the server's disk
       Given the site's files mounted on every worker
       When one worker writes a file and has it synced

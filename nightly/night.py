@@ -58,7 +58,7 @@ class Night:
             before, tried = dict(memory.problems), dict(memory.tried)
         record = self._check(results, before)
         try:
-            self._drill(results, before, tried)
+            self._drill(results, before, tried, record)
         except OSError as error:
             self._errors.append(f"no drill ran: {error}")
         hide = Redactor.of(self.environment).text
@@ -114,7 +114,9 @@ class Night:
         results.add_record(outcome, before)
         return outcome
 
-    def _drill(self, results: Results, before: dict[str, Problem], tried: dict[str, datetime]) -> None:
+    def _drill(
+        self, results: Results, before: dict[str, Problem], tried: dict[str, datetime], record: Record | None
+    ) -> None:
         """Run the drill that is due, unless the check has found a fault; updates `tried`. Raises OSError."""
         environment = self.environment
         is_well = all(problem.severity is Severity.WARNING for problem in results.wrong.values())
@@ -127,7 +129,9 @@ class Night:
         if not is_well or explain_denial(environment, self.chaos):
             return
         times = tried | {name: max(one.began, tried.get(name, one.began)) for name, one in last.items()}
-        for drill in rotation.list_due_drills(environment, times, self.read_clock())[:DRILLS_TRIED_MAX]:
+        is_durable = record is not None and rotation.is_seen_durable(record)
+        due = rotation.list_due_drills(environment, times, self.read_clock(), is_durable=is_durable)
+        for drill in due[:DRILLS_TRIED_MAX]:
             tried[drill.name], finding = self.read_clock(), self.commands.drill(drill.name)
             results.add_refusal(drill.name, finding)
             self._findings[f"{DRILL}{drill.name}"] = finding

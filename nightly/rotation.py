@@ -6,12 +6,13 @@ from datetime import UTC, datetime, timedelta
 
 from certificate.history.archive import Archive
 from certificate.promises import list_scenarios
-from certificate.record import EarlierResult
+from certificate.record import EarlierResult, Record
+from certificate.verdict import DURABILITY
 from chaos.drills import DRILLS, Drill
 from chaos.existing.drills import choose_cutoff, create_machine_drills, select_further_drills
 from chaos.faults.cutoff import BY_HAND
 from chaos.planning import estimate_fault_times_s, forecast_gaps, may_stop_database
-from common.verdict import NotTested, Verdict
+from common.verdict import Gap, NotTested, Verdict
 from environments.hours import Hours
 from environments.model import Environment
 from environments.site import OwnSite
@@ -20,6 +21,7 @@ from existing.cluster.session import recall_site
 from steps.forecast import FEATURES
 
 RESTORE_TEST = "One new machine opens the site from its newest backup"
+WAIT_TEST = "Every replica confirms a write only when it is on disk"
 RESTORE_EVERY = timedelta(days=6, hours=12)  # a week, although the last test began later in its night
 ROUND_S = 300  # beyond its fault, a round of a drill needs a baseline and a recovery
 NEVER = datetime.min.replace(tzinfo=UTC)
@@ -54,10 +56,18 @@ def _list_site_drills(site: OwnSite) -> Iterator[Drill]:
     yield from select_further_drills(session, is_attended=False).values() if session else ()
 
 
-def list_due_drills(environment: Environment | OwnSite, last_run: Mapping[str, datetime], now: datetime) -> list[Drill]:
+def is_seen_durable(record: Record) -> bool:
+    """Whether a check has seen all that a target needs to keep its confirmed writes through a power cut."""
+    checks = [one for one in record.of(DURABILITY) if "acceptance" in one.tags and one.gap is not Gap.NOT_APPLICABLE]
+    return any(one.name == WAIT_TEST for one in checks) and all(one.verdict is Verdict.PROVEN for one in checks)
+
+
+def list_due_drills(
+    environment: Environment | OwnSite, last_run: Mapping[str, datetime], now: datetime, *, is_durable: bool = False
+) -> list[Drill]:
     """The drills that the file permits and that end within its hours; first the one that ran longest ago.
 
-    A drill that stops the database is left out: it would lose the newest writes of visitors.
+    Without `is_durable`, a drill that stops the database is left out: it would lose the newest writes of visitors.
     """
     declared = environment.nightly.drill_hours
     left = Hours.parse(declared).compute_time_left(now) if declared else timedelta()
@@ -70,7 +80,7 @@ def list_due_drills(environment: Environment | OwnSite, last_run: Mapping[str, d
         drill
         for drill in DRILLS.values()
         if drill.name not in prevented
-        and not may_stop_database(environment, drill)
+        and (is_durable or not may_stop_database(environment, drill))
         and (not drill.splits or drill.name in environment.nightly.extra_drills)
         and sum(fault_s + ROUND_S for fault_s in estimate_fault_times_s(environment, drill)) <= left.total_seconds()
     ]

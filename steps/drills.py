@@ -403,21 +403,6 @@ def check_down_until_heal(result: DrillResult, services: tuple[str, ...]) -> Non
 @then("no acknowledged write is lost, doubled or changed")
 def writes_kept(result: DrillResult) -> None:
     """Every acknowledged row, post and file exists once and unchanged."""
-    check_writes(result)
-
-
-@then("nothing is lost but what the database's last checkpoint did not hold yet")
-def checkpoint_kept(result: DrillResult) -> None:
-    """A known limit of the design: if all data nodes fail at once, writes after the last checkpoint are lost."""
-    if not result.loss_window_s:
-        raise Inconclusive("this drill allows no loss of writes")
-    check_writes(result, result.loss_window_s)
-
-
-def check_writes(result: DrillResult, window_s: float = 0.0) -> None:
-    """No write was lost except in the last `window_s` seconds; raises Inconclusive if the drill did not test that."""
-    if result.loss_window_s != window_s:
-        raise Inconclusive(f"this drill allows the loss of writes younger than {result.loss_window_s:g} s")
     item_types = {account.item_type: account for account in result.writes}
     for service in WRITES:
         item_type = service.removeprefix("write/")

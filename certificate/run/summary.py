@@ -35,7 +35,7 @@ def write_promises(
     """Print a line for each promise; with -v, its untested scenarios."""
     terminal.section("promises")
     for row in promises:
-        write_promise(terminal, row, [scenario for scenario in scenarios if row.promise.id in scenario.promises])
+        write_promise(terminal, row, [scenario for scenario in scenarios if scenario.tests(row.promise.id)])
 
 
 def write_verdict(terminal: pytest.TerminalReporter, record: Record, folder: Path) -> None:

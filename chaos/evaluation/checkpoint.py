@@ -1,17 +1,17 @@
-"""When the database may lose acknowledged writes: if all data nodes stop, those since its last checkpoint.
+"""The lost writes that old records excuse, so that these keep their verdicts. A new record has no loss window.
 
-A drill only expects that they stop. Its record must show it.
+Before sites waited for their disks, writes since the last checkpoint were excused if all data nodes were seen to stop.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from certificate.tolerances import RESPONSE_MAX_S
 from chaos.evaluation.effect import SILENCING_FAULTS, has_answered
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.service import Measurements
-from chaos.record.history import ProbeResult
+from chaos.record.history import ProbeResult, WriteResult
 from chaos.services import DATA
 from environments.roles import Role
 
@@ -19,7 +19,16 @@ ENDING_FAULTS = ("ndbmtd killed", "ndbmtd stopped")
 MEMBER = "ndb/"  # prefix of the services that ask a management node whether a data node is started
 
 
-def find_loss_windows(measured: Measurements) -> Iterator[tuple[float, float]]:
+def create_excuse(measured: Measurements) -> Callable[[WriteResult], bool]:
+    """Whether the record excuses the loss of a write. Uploads are on the file server, whatever the database loses."""
+    windows = list(_find_loss_windows(measured))
+    return lambda write: (
+        write.item_type != "upload"
+        and any(since_s <= write.ended_s and write.started_s <= until_s for since_s, until_s in windows)
+    )
+
+
+def _find_loss_windows(measured: Measurements) -> Iterator[tuple[float, float]]:
     """From a checkpoint's interval before the data nodes stopped until nothing could be written.
 
     They stopped at an unknown moment of the injection, or that much before the last write. A fault whose injection did

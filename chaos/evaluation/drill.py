@@ -13,11 +13,11 @@ from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 from certificate.verdict import select_deciding_finding
 from chaos.evaluation.causes import find_causes
 from chaos.evaluation.checkers import CHECKERS
-from chaos.evaluation.checkpoint import find_loss_windows
+from chaos.evaluation.checkpoint import create_excuse
 from chaos.evaluation.doubt import Doubt
 from chaos.evaluation.explanation import explain_outage, explain_time
 from chaos.evaluation.injected import InjectedFault, add_preparations, get_recovery_s, list_injected_faults
-from chaos.evaluation.loss import RoundLoss, get_response_max_s, is_delay_only, start_at_fault
+from chaos.evaluation.loss import RoundLoss, get_heal_s, get_response_max_s, is_delay_only, start_at_fault
 from chaos.evaluation.readings import RecordReadings
 from chaos.evaluation.service import Measurements, ServiceResult
 from chaos.evaluation.updates import summarize_updates
@@ -32,6 +32,7 @@ from chaos.record.history import (
     FaultEvent,
     History,
     ReadResult,
+    SaveResult,
     StateChange,
     StoredItem,
     WriteResult,
@@ -52,7 +53,6 @@ __all__ = [
     "start_at_fault",
 ]
 
-UPLOAD = "upload"
 # A change in the state of these parts does not mean that the target itself detected the fault.
 EXTERNAL_CHECKS = {"machines", "restarts", "endpoints", "site", "page caches", "MetalLB", "clock", CPU_TIME}
 
@@ -73,7 +73,6 @@ class DrillResult:
     writes: tuple[WriteSummary, ...]
     detected_s: float | None
     redundant_s: float | None
-    loss_window_s: float
     drill_findings: tuple[Finding, ...]
     finding: Finding
     unrecovered: tuple[Finding, ...] = ()
@@ -89,7 +88,7 @@ def evaluate_record(history: History) -> DrillResult:
         return _evaluate(history)
     except Exception as error:  # noqa: BLE001 - a defect of the evaluation is no result, and the record stays
         finding = Finding(Verdict.INCONCLUSIVE, f"the evaluation failed: {type(error).__name__}: {error}")
-        return DrillResult((), (), (), None, None, history.header.loss_window_s, (finding,), finding)
+        return DrillResult((), (), (), None, None, (finding,), finding)
 
 
 def _evaluate(history: History) -> DrillResult:
@@ -97,28 +96,13 @@ def _evaluate(history: History) -> DrillResult:
     readings = RecordReadings(history, faults)
     drill_findings = tuple(finding for check in CHECKERS for finding in check(history, faults))
     services = tuple(_unless_incomplete(readings.evaluate(service), drill_findings) for service in readings.services)
-    window_s = history.header.loss_window_s
-    loss_windows = list(find_loss_windows(readings.seen))
-
-    def may_be_lost(write: WriteResult) -> bool:
-        # Uploaded files are on the file server, whatever the database loses. A post is in the database some time before
-        # the editor gets the response.
-        return write.item_type != UPLOAD and any(
-            since_s <= write.ended_s and write.started_s <= until_s for since_s, until_s in loss_windows
-        )
-
-    checked = history.phase("end") is not None
-    inserts = [write for write in history.select(WriteResult) if write.item_type != UPDATE]
-    written = tuple(summarize_writes(inserts, history.select(StoredItem), may_be_lost, checked=checked))
-    if updates := [write for write in history.select(WriteResult) if write.item_type == UPDATE]:
-        repaired_s = max((fault.heal_ended_s or history.ended_s for fault in faults), default=history.ended_s)
-        reads = [read for read in history.select(ReadResult) if checked or read.content is not None]
-        written += (summarize_updates(updates, reads, may_be_lost, repaired_s),)
-    # Of findings with the same verdict, the result shows the first: a lost write before an outage, visitors first.
+    written = _summarize_writes(readings.seen)
+    # Of findings with the same verdict, the result shows the first: a lost write before all else, visitors first.
     judged = [service for service in services if not service.name.startswith(WATCHED)]
     by_importance = sorted(judged, key=lambda service: get_service_order(service.name))
-    lost = [summary.finding for summary in written if summary.finding.verdict is Verdict.REFUTED]
-    findings = [*drill_findings, *lost, *(part.finding for parts in (by_importance, written) for part in parts)]
+    lost = [summary.finding for summary in written if summary.lost]
+    wrong = [summary.finding for summary in written if summary.finding.verdict is Verdict.REFUTED]
+    findings = [*lost, *drill_findings, *wrong, *(part.finding for parts in (by_importance, written) for part in parts)]
     waits = measure_waits(history, faults)
     findings += [wait.judge(wait.allowed_s) for wait in waits if wait.allowed_s is not None]
     finding = select_deciding_finding(findings) if findings else Finding(Verdict.INCONCLUSIVE, "nothing was tested")
@@ -128,7 +112,6 @@ def _evaluate(history: History) -> DrillResult:
         written,
         _measure_detection_s(history, faults),
         get_recovery_s(history, faults),
-        window_s,
         drill_findings,
         _add_broken_promise(finding, by_importance),
         readings.list_unrecovered(),
@@ -136,6 +119,25 @@ def _evaluate(history: History) -> DrillResult:
         *_explain(finding, by_importance, readings.seen),
         waits,
     )
+
+
+def _summarize_writes(measured: Measurements) -> tuple[WriteSummary, ...]:
+    """A committed row counts as acknowledged, unless the record shows that its wait for the disks had no result."""
+    history, faults, may_be_lost = measured.history, measured.faults, create_excuse(measured)
+    saves, checked = history.select(SaveResult), history.phase("end") is not None
+    unknown = {name for save in saves if not save.is_saved for name in save.names}
+    inserts = [
+        write.model_copy(update={"error": "not known to be on disk"}) if write.name in unknown else write
+        for write in history.select(WriteResult)
+        if write.item_type != UPDATE
+    ]
+    written = summarize_writes(inserts, history.select(StoredItem), may_be_lost, checked=checked)
+    if updates := [write for write in history.select(WriteResult) if write.item_type == UPDATE]:
+        repaired_s = max((fault.heal_ended_s or history.ended_s for fault in faults), default=history.ended_s)
+        reads = [read for read in history.select(ReadResult) if checked or read.content is not None]
+        stops = [(fault.inject_began_s, get_heal_s([fault])) for fault in faults] if unknown else []
+        written.append(summarize_updates(updates, reads, may_be_lost, repaired_s, stops))
+    return tuple(written)
 
 
 def _explain(

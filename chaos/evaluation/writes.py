@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
+from certificate.verdict import LOST
 from chaos.record.history import SCARCE, SCARCE_STOCK, StoredItem, WriteResult
 from common.verdict import Finding, Verdict
 
@@ -12,8 +13,8 @@ from common.verdict import Finding, Verdict
 class WriteSummary:
     """The writes of one type; names in the order in which they were due.
 
-    `unsaved` are lost as well, but the target may lose them by design: they are newer than the database's last
-    checkpoint. `checked`: the drill has read what exists. `failed_s`: when those were sent that were not acknowledged.
+    `unsaved` are lost as well, but an old record excuses them (`chaos.evaluation.checkpoint`).
+    `checked`: the drill has read what exists. `failed_s`: when those were sent that were not acknowledged.
     `oversold` are the confirmed orders of the scarce product that its stock did not cover.
     """
 
@@ -34,7 +35,7 @@ class WriteSummary:
         if not self.checked:
             return Finding(Verdict.INCONCLUSIVE, f"the drill did not check its writes ({self.item_type})")
         for names, problem in (
-            (self.lost, "acknowledged and lost"),
+            (self.lost, LOST),
             (self.corrupted, "found with different content"),
             (self.duplicated, "found twice"),
             (self.oversold, "confirmed without stock"),
@@ -55,7 +56,7 @@ def summarize_writes(
     *,
     checked: bool,
 ) -> list[WriteSummary]:
-    """Compare the writes of each type; `may_be_lost` selects those that the target may lose by design.
+    """Compare the writes of each type; `may_be_lost` selects those whose loss an old record excuses.
 
     Without `checked`, the drill stopped before it read what exists, so no write counts as lost.
 

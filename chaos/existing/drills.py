@@ -258,7 +258,7 @@ def fit_own_drill(drill: Drill, facts: SiteFacts, services: Collection[str]) -> 
         built_in = _compute_budgets(facts, compute_takeover(facts), names) if is_alike else {}
         return budgets | {name: min(own, budget, key=lambda one: one.total_s) for name, own in built_in.items()}
 
-    return replace(drill, budgets=compute_budgets, limits_s=limits_s, loss_window_s=0.0)
+    return replace(drill, budgets=compute_budgets, limits_s=limits_s)
 
 
 def _remove_keyword(line: str) -> str:

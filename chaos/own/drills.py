@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 
 from certificate.output.evidence import slug
-from chaos.drills import CHECKPOINT_S, Drill, FaultStep
+from chaos.drills import Drill, FaultStep
 from chaos.faults.kinds import KINDS, NoSuchFault, get_kind
-from chaos.faults.selection import CANDIDATES, GROUPS, RoleSnapshot, select_machines, suggest_names
+from chaos.faults.selection import CANDIDATES, GROUPS, RoleSnapshot, suggest_names
 from chaos.own.budgets import compute_own_budgets
 from chaos.own.feature import (
     WIDTH,
@@ -27,7 +27,7 @@ from chaos.planning import forecast_gaps
 from environments.load import find_environment, is_own_site, load_environment
 from environments.model import Environment
 from environments.placement import place_machines
-from environments.roles import ROLES, Role
+from environments.roles import ROLES
 from environments.site import OwnSite
 from existing.cluster.session import open_site
 
@@ -71,7 +71,6 @@ def _create_drill(scenario: WrittenScenario, environment: Environment | OwnSite)
         roles = roles.placed(environment, place_machines(environment))
     faults: list[FaultStep] = []
     limits_s: dict[str, float] = {}
-    keeps_writes = False
     for step in scenario.steps:
         sentence, values = read_step(step)
         if sentence.keyword == "When":
@@ -81,7 +80,6 @@ def _create_drill(scenario: WrittenScenario, environment: Environment | OwnSite)
             continue
         limit_s = read_duration_s(step, values["duration"]) if "duration" in values else 0.0
         limits_s |= {service: min(limit_s, limits_s.get(service, limit_s)) for service in sentence.services}
-        keeps_writes |= sentence.keeps_writes
     if not faults:
         example = next(sentence for sentence in SENTENCES if sentence.fault).spell(scenario.keywords)
         raise FeatureInvalid(scenario.place, f"this scenario has no fault; add a step such as\n  {example}")
@@ -91,7 +89,6 @@ def _create_drill(scenario: WrittenScenario, environment: Environment | OwnSite)
         f"{TITLE_PREFIX}{scenario.title}",
         (fault,),
         partial(compute_own_budgets, fault, tuple(limits_s)),
-        loss_window_s=CHECKPOINT_S if fault.may_lose_data and not keeps_writes else 0.0,
         scenario=scenario.text,
         limits_s=tuple(limits_s.items()),
     )
@@ -119,10 +116,7 @@ def _read_fault(step: WrittenStep, values: Mapping[str, str], roles: RoleSnapsho
         raise FeatureInvalid(step.place, f'only a {" or a ".join(partitions)} has two sides; remove towards "…"')
     if peers == selector and (selector in GROUPS or roles.named(selector)):
         raise FeatureInvalid(step.place, f"“{selector}” cannot be cut off from itself; name other machines")
-    hit = select_machines(selector, roles, 0, -1) if selector in GROUPS else roles.named(selector)
-    stops_data_nodes = kind.takes_down and set() < {*roles.with_role(Role.NDB_DATA)} <= {*hit}
-    hold_s = read_hold_s(step, values["duration"])
-    return FaultStep(kind.name, selector, hold_s, peers=peers, may_lose_data=stops_data_nodes)
+    return FaultStep(kind.name, selector, read_hold_s(step, values["duration"]), peers=peers)
 
 
 def _read_selector(step: WrittenStep, word: str, roles: RoleSnapshot) -> str:

@@ -28,8 +28,8 @@ QUOTATION_MARKS = str.maketrans(dict.fromkeys("“”„«»", '"'))
 class Sentence:
     """A step. A When injects `fault`, or the one that it names.
 
-    A Then limits the outages of `services` to its duration, or to none. With `keeps_writes`, it allows no loss of
-    writes, even where the design does. What else it says, every drill checks.
+    A Then limits the outages of `services` to its duration, or to none. With `keeps_writes`, it needs a site on
+    which the drill writes. What else it says, every drill checks.
     """
 
     keyword: str
@@ -71,7 +71,7 @@ SENTENCES = (
     _limit("the database is unavailable", "Reads and writes.", DATA),
     _limit("the files are unavailable", "Reads and writes on a worker.", ("nfs/read", "nfs/write")),
     _limit("the Kubernetes API is unavailable", "Reads and writes.", API),
-    Sentence("Then", "no acknowledged write is lost", "Even if all data nodes stop at once.", keeps_writes=True),
+    Sentence("Then", "no acknowledged write is lost", "Optional: every drill demands it.", keeps_writes=True),
     Sentence("Then", "no acknowledged write is lost, doubled or changed", "The same.", keeps_writes=True),
     Sentence("Then", "the target is whole again by itself", "Optional: every drill demands it."),
 )

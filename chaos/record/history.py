@@ -61,7 +61,7 @@ class DrillHeader(Event, Versioned):
     command: str
     began: datetime = Field(default_factory=lambda: datetime.now(UTC))
     at_s: float
-    loss_window_s: Annotated[float, Field(ge=0, description="time before a fault whose writes may be lost")] = 0.0
+    loss_window_s: Annotated[float, Field(ge=0, description="only in old records: `evaluation.checkpoint`")] = 0.0
     intervals_s: Annotated[Mapping[str, float], Field(description="between two probes or writes, by service")]
     roles: Annotated[Mapping[str, str], Field(description="of the target's machines, by name")] = {}
 
@@ -125,6 +125,15 @@ class WriteResult(Event):
         return not self.error
 
 
+class SaveResult(Event):
+    """The end of a wait until committed rows are on disk. Without `is_saved`, they were never acknowledged."""
+
+    kind: Literal["save"] = "save"
+    names: tuple[str, ...]
+    is_saved: bool
+    ended_s: float
+
+
 class ReadResult(Event):
     """One read of the post that the updates overwrite. Without `content` or `error`, the site has no such post."""
 
@@ -152,7 +161,7 @@ class FaultEvent(Event):
     name: str
     targets: tuple[str, ...]
     at_s: float
-    # Whether the newest writes may be lost, as when all data nodes stop at once.
+    # Only in old records; see `chaos.evaluation.checkpoint`.
     may_lose_data: Annotated[bool, Field(validation_alias=AliasChoices("may_lose_data", "takes_data"))] = False
     host: str = ""  # if the fault hits one, with all of `targets`
 
@@ -261,6 +270,7 @@ Line = Annotated[
     DrillHeader
     | ProbeResult
     | WriteResult
+    | SaveResult
     | ReadResult
     | StoredItem
     | FaultEvent

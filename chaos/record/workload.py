@@ -22,6 +22,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 from chaos.record.editor_ports import use_editor_ports
 from chaos.record.history import EventWriter, WriteResult
 from chaos.record.recorder import run_recorder
+from chaos.record.saving import RowSaver
 from chaos.record.shoppers import SHOPPERS, Shoppers
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
@@ -59,14 +60,24 @@ class RowWriter(ItemWriter):
     database: SiteDatabase
     table: Annotated[str, Field(pattern=r"^[a-z0-9_]+$")]
     _connection: "pymysql.Connection[pymysql.cursors.Cursor] | None" = PrivateAttr(default=None)
+    _saver: RowSaver | None = PrivateAttr(default=None)
+
+    def attach_saver(self) -> RowSaver:
+        """From now on, hand each committed row to the saver that this returns."""
+        self._saver = RowSaver(self.database, self.timeout_s)
+        return self._saver
 
     def put(self, name: str, content: bytes) -> None:
         """Insert a row in its own transaction."""
         if self._connection is None:
+            if self._saver:
+                self._saver.begin()
             self._connection = self.database.connect(self.timeout_s)
         row = (name, hashlib.sha256(content).hexdigest(), content.decode())
         with self._connection.cursor() as cursor:
             cursor.execute(f"INSERT INTO {self.table} VALUES (%s, %s, %s)", row)
+        if self._saver:
+            self._saver.add(name)
 
     def reset(self, failure: Exception) -> None:
         """Close the connection, whatever its state."""
@@ -167,7 +178,10 @@ AnyWriter = Annotated[RowWriter | PostWriter | UploadWriter, Field(discriminator
 
 
 class WritePlan(BaseModel):
-    """All writers of a drill, and the editor's login. Only the outages of `writers` are measured."""
+    """All writers of a drill, and the editor's login. Only the outages of `writers` are measured.
+
+    With `awaits_disk`, a row is acknowledged when it is on disk; otherwise already at its commit, which is stricter.
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     editor: EditorLogin
@@ -175,6 +189,7 @@ class WritePlan(BaseModel):
     updates: Updates | None = None
     at_sql_nodes: tuple[RowWriter, ...] = ()
     shoppers: Shoppers | None = None
+    awaits_disk: bool = False
 
     def with_route(self, route: SshRoute) -> Self:
         """The same plan, whose editor logs in by this route."""
@@ -247,6 +262,8 @@ def main() -> int:
         if plan.shoppers:
             tasks += [partial(plan.shoppers.shop, number, event_writer.record) for number in range(SHOPPERS)]
         writers = (*plan.writers, *plan.at_sql_nodes)
+        savers = [writer.attach_saver() for writer in writers if plan.awaits_disk and isinstance(writer, RowWriter)]
+        tasks += [partial(saver.run, event_writer.record) for saver in savers]
         _run_together([partial(run_writers, writers, event_writer.record), *tasks], stop)
 
     return run_recorder("chaos.record.workload", __doc__, WritePlan, work)

@@ -1,7 +1,7 @@
 @chaos @drill
 Feature: The database tolerates failures
   P5: data nodes hold replicas of each other, so that either may fail. P6: the database lives outside Kubernetes, and
-  neither's fall touches the other.
+  neither's fall touches the other. P14: no confirmed write is lost in any power cut.
 
   Background:
     Given visitors and editors at work
@@ -52,12 +52,12 @@ Feature: The database tolerates failures
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-    @P5
+    @P5 @P14
     Scenario: The management node and then a data node lose their power
       When the management node and then a data node lose their power
       Then the data are there again as soon as a machine can serve them
       And visitors are served again as soon as the database is there
-      And nothing is lost but what the database's last checkpoint did not hold yet
+      And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
   Rule: The site needs an SQL node
@@ -80,10 +80,10 @@ Feature: The database tolerates failures
       And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself
 
-    @P6 @power_cut
+    @P6 @P14 @power_cut
     Scenario: The whole of the database loses its power
       When the whole of the database loses its power
       Then the data are there again within the time that the target's timers allow
       And visitors are served again as soon as the database is there
-      And nothing is lost but what the database's last checkpoint did not hold yet
+      And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself

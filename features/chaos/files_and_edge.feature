@@ -2,6 +2,7 @@
 Feature: Files wait for their server, and the public for the tunnel
   P7: files persist on NFS, which is one server: what is written while it is away waits and is not lost. P9: the site is
   public through one connector, without which the inside goes on. P12: what is configured survives a cold start.
+  P14: so does every confirmed write.
 
   Background:
     Given visitors and editors at work
@@ -58,10 +59,10 @@ Feature: Files wait for their server, and the public for the tunnel
 
   Rule: All that was acknowledged outlives a cold start
 
-    @P12 @power_cut @core
+    @P12 @P14 @power_cut @core
     Scenario: Everything loses its power at once
       When everything loses its power at once
       Then visitors are served again within the time that the target's timers allow
       And the data are there again within the time that the target's timers allow
-      And nothing is lost but what the database's last checkpoint did not hold yet
+      And no acknowledged write is lost, doubled or changed
       And the target is whole again by itself

@@ -21,8 +21,8 @@ from tests.support.planned_records import built, judge
 STORED = Record.read(Path(__file__).parents[1] / "samples/certificate-3")
 
 
-def run_drill(env, name, *losses, services=PAGES, edit=list, recovery_s=60):
-    plan = built(env, name).changed(recovery_s=recovery_s)
+def run_drill(env, name, *losses, services=PAGES, edit=list, recovery_s=60, loss_window_s=0.0):
+    plan = replace(built(env, name).changed(recovery_s=recovery_s), loss_window_s=loss_window_s)
     return judge(replace(plan, intervals_s={one: plan.intervals_s[one] for one in services}, edit=edit), *losses)
 
 
@@ -53,10 +53,10 @@ def show(folder, *drills):
     return " ".join(re.sub(r"<[^>]+>", " ", closed).split()), " ".join(lines.split()), record
 
 
-def test_writes_that_are_lost_by_design_stand_beside_the_verdict(tmp_path):
+def test_writes_that_an_old_record_excuses_stand_beside_the_verdict(tmp_path):
     writes = ("write/row", "write/post")
     losses = Loss(writes, -1.95, 1.9, how="lost"), Loss((*PAGES, *DATA, *EDITORS), 0.2, 60)
-    drill = run_drill("lab", "everything-off", *losses, services=(*PAGES, *writes))
+    drill = run_drill("lab", "everything-off", *losses, services=(*PAGES, *writes), loss_window_s=2.0)
     page, terminal, record = show(tmp_path, drill)
     lost = "1 post and 19 database rows lost in everything-off (newer than the last checkpoint)"
     assert drill.word == "passed"

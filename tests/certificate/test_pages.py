@@ -110,7 +110,7 @@ def test_first_screen_of_certificate_summarizes_results(pages: dict[str, Path], 
         evidence = certificate.locator("details[open]").inner_text()
     assert lines[:2] == [
         "Certified with limits: without srv-nfs01, WordPress is down until it is back (43 s in the drill)",
-        "15 of 17 promises were tested: 13 hold, 2 cannot hold with this design. Not tested: M1, M2.",
+        "16 of 18 promises were tested: 14 hold, 2 cannot hold with this design. Not tested: M1, M2.",
     ]
     assert lines.pop(2) == f"None lost in {len(LOST)} passed drills."
     assert lines[2].startswith(

@@ -42,7 +42,7 @@ def test_missing_core_drill_counts_only_under_the_current_rules():
     outcomes = [record.model_copy(update={"rules": rules}).with_computed_verdicts().outcome for rules in Rules]
     assert (stored.rules, outcomes) == (
         Rules.STEPS_DECIDE,
-        [Outcome.LIMITED, *[Outcome.INCONCLUSIVE] * 3],
+        [Outcome.LIMITED, *[Outcome.INCONCLUSIVE] * (len(Rules) - 1)],
     )
 
 

@@ -38,9 +38,9 @@ def judge(drill, losses=(), env="lab", promised_s=()):
 @pytest.mark.parametrize(
     ("env", "outcome", "summary"),
     [
-        ("lab", Outcome.LIMITED, "15 of 17 promises tested, 2 failed by design: P1, P3, 2 not tested: M1, M2"),
-        ("ha", Outcome.LIMITED, "15 of 17 promises tested, 1 failed by design: P3, 2 not tested: M1, M2"),
-        ("nas", Outcome.LIMITED, "18 of 18 promises tested, 1 failed by design: P3"),
+        ("lab", Outcome.LIMITED, "16 of 18 promises tested, 2 failed by design: P1, P3, 2 not tested: M1, M2"),
+        ("ha", Outcome.LIMITED, "16 of 18 promises tested, 1 failed by design: P3, 2 not tested: M1, M2"),
+        ("nas", Outcome.LIMITED, "19 of 19 promises tested, 1 failed by design: P3"),
     ],
 )
 def test_healthy_target_is_certified(env, outcome, summary):
@@ -111,7 +111,7 @@ def test_inconclusive_core_drill_does_not_count_as_tested():
     _, result = judge("sql-power", [Loss(("write/upload",), 30, inf, how="not sent")])
     record = certify("lab", {"sql-power": result})
     assert record.outcome is Outcome.INCONCLUSIVE
-    assert record.summary.startswith("14 of 17 promises tested")
+    assert record.summary.startswith("15 of 18 promises tested")
 
 
 def test_scenarios_of_core_drills_and_no_others_are_tagged():

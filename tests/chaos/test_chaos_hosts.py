@@ -135,7 +135,7 @@ def test_power_cut_of_the_file_server_waits_for_proxmox_ha_and_leaves_it_started
 
 def test_three_hosts_are_certified_with_all_promises():
     record = certify("cluster", {})
-    assert (record.outcome, record.summary) == (Outcome.LIMITED, "17 of 17 promises tested, 1 failed by design: P3")
+    assert (record.outcome, record.summary) == (Outcome.LIMITED, "18 of 18 promises tested, 1 failed by design: P3")
 
 
 @pytest.mark.parametrize(

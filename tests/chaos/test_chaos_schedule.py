@@ -3,13 +3,12 @@
 from collections.abc import Sequence
 from itertools import combinations
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.drills import FaultStep
 from chaos.runner import count_machines_down, select_targets
-from chaos.schedule import FAULTS, create_drill, create_schedule, list_data_machines, reduce_schedule
+from chaos.schedule import FAULTS, create_drill, create_schedule, reduce_schedule
 from tests.chaos.test_chaos_fault import FACTS
 
 
@@ -67,23 +66,6 @@ def test_reduced_schedule_has_shortest_failing_durations() -> None:
     reduced_steps = reduce_schedule(steps, fails)
     assert {step.selector: step.hold_s for step in reduced_steps} == {"a": 15, "c": 5}
     assert fails(reduced_steps)
-
-
-@pytest.mark.parametrize(
-    ("steps", "may_lose_data"),
-    [
-        ([FaultStep("hang", "srvdbm01", 20, 0)], {}),
-        ([FaultStep("hang", "srvdbm01", 20, 0), FaultStep("hang", "srvdbm02", 20, 50)], {}),
-        ([FaultStep("hang", "srvdbm01", 20, 0), FaultStep("hang", "srv-nfs01", 20, 0)], {}),
-        (
-            [FaultStep("power cut", "srvdbm-mgm01", 20, 0), FaultStep("hang", "srvdbm02", 20, 10)],
-            {"srvdbm-mgm01": True, "srvdbm02": True},
-        ),
-    ],
-)
-def test_only_simultaneous_faults_may_lose_data(steps: list[FaultStep], may_lose_data: dict[str, bool]) -> None:
-    drill = create_drill(steps, 1, list_data_machines(FACTS))
-    assert {step.selector: True for step in drill.steps if step.may_lose_data} == may_lose_data
 
 
 def test_schedule_describes_its_faults() -> None:

@@ -49,7 +49,7 @@ def create_passing_result(drill: Drill) -> DrillResult:
         for item_type in ("row", "post", "upload")
     )
     waits = (Wait("a", "editors", 15),)
-    return DrillResult((FAULT,), tuple(services), writes, 1.0, 9.0, drill.loss_window_s, (), PROVEN, waits=waits)
+    return DrillResult((FAULT,), tuple(services), writes, 1.0, 9.0, (), PROVEN, waits=waits)
 
 
 def find_step_function(sentence: str) -> Callable[[DrillResult], None]:

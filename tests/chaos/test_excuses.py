@@ -1,4 +1,4 @@
-"""An excuse needs its evidence in the record: for lost writes, and for machines that a fault did not silence."""
+"""An excuse needs its evidence in the record: for lost writes in old records, and for machines that did not stop."""
 
 from dataclasses import replace
 from functools import cache
@@ -44,8 +44,8 @@ def lose(after_s, length_s):
         *("the last second", "before the checkpoint", "after the cold start", "the database serves throughout"),
     ],
 )
-def test_writes_are_excused_only_since_the_checkpoint_before_all_data_nodes_stopped(name, env, losses, counts):
-    (rows,) = evaluate(create_record(name, losses, env, services=DATA)).writes
+def test_old_record_excuses_writes_only_since_the_checkpoint_before_all_data_nodes_stopped(name, env, losses, counts):
+    (rows,) = evaluate(create_record(name, losses, env, services=DATA, is_old=True)).writes
     assert (len(rows.lost), len(rows.unsaved)) == counts
 
 
@@ -54,7 +54,7 @@ def test_database_that_is_down_excuses_nothing_while_a_data_node_is_seen_running
     stopped = plan("arbitrator-trap", "ha")[1][0][1].machines[0].name
     member = "ndb/" + ({"srvdbm01", "srvdbm02"} - {stopped}).pop()
     losses = (lose(SECOND_FAULT_S - 0.95, 1), Loss(DATA, SECOND_FAULT_S + 0.2, 60))
-    record = create_record("arbitrator-trap", losses, "ha", services=DATA)
+    record = create_record("arbitrator-trap", losses, "ha", services=DATA, is_old=True)
     asked = create_requests(member, 0.2, [Loss((member,), SECOND_FAULT_S + 5, down_s)], [STEADY_S], record.ended_s)
     header = record.header.model_copy(update={"intervals_s": {**record.header.intervals_s, member: 0.2}})
     (rows,) = evaluate(History([header, *record.events[1:], *asked])).writes
@@ -62,7 +62,7 @@ def test_database_that_is_down_excuses_nothing_while_a_data_node_is_seen_running
 
 
 def test_data_node_that_answers_during_its_power_cut_has_not_stopped():
-    record = create_record("database-off", (lose(-0.95, 1), COLD), services=DATA)
+    record = create_record("database-off", (lose(-0.95, 1), COLD), services=DATA, is_old=True)
     answer = StateChange(subject="machine/srvdbm02", state="answers", at_s=STEADY_S + 5)
     member = "ndb/srvdbm02"
     header = record.header.model_copy(update={"intervals_s": {**record.header.intervals_s, member: 0.2}})
@@ -139,5 +139,7 @@ def test_every_machine_of_a_lost_host_must_be_seen_silent(last, reason):
 @pytest.mark.parametrize(("down", "counts"), [(Loss(DATA, 0.2, 0.4), (10, 0)), (Loss(DATA, 0.2, 9), (0, 10))])
 def test_killed_data_nodes_excuse_writes_only_if_the_database_went_down(down, counts):
     killed = built("lab", "database-off").changed(fault="ndbmtd killed", down_s=0)
-    (rows,) = judge(replace(killed, intervals_s=dict.fromkeys(DATA, 0.1)), lose(-0.95, 1), down).result.writes
+    (rows,) = judge(
+        replace(killed, intervals_s=dict.fromkeys(DATA, 0.1), loss_window_s=2.0), lose(-0.95, 1), down
+    ).result.writes
     assert (len(rows.lost), len(rows.unsaved)) == counts

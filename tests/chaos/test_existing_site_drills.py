@@ -242,7 +242,7 @@ def test_api_and_recovery_fail_for_their_own_part_of_a_drill(site, name, part):
     with pytest.raises(NotTested, match="no drill has a result for node1"):
         scenario.run(session, request)
     api = ServiceResult(drills.API, (), (), None, 0.0, Finding(Verdict.PROVEN))
-    failed_elsewhere = DrillResult((), (api,), (), None, 1.0, 0.0, (), BROKEN)
+    failed_elsewhere = DrillResult((), (api,), (), None, 1.0, (), BROKEN)
     runner.done.update({f"machine-node{number}": failed_elsewhere for number in (1, 2, 3)})
     scenario.run(session, request)
     runner.done["machine-node1"] = replace(failed_elsewhere, **part)

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.evaluation.updates import summarize_updates
-from chaos.record.history import UPDATE, History, ReadResult, WriteResult
+from chaos.record.history import UPDATE, History, ReadResult, SaveResult, WriteResult
 from chaos.record.updates import Updates
 from common.verdict import Verdict
 from provisioning.clients.wordpress import WordPressClient
@@ -73,13 +73,25 @@ def test_site_that_applies_each_request_at_one_moment_loses_nothing(delays, read
 
 
 @pytest.mark.parametrize(("number", "lost", "unsaved"), [(2, (), ()), (1, (), ("2",)), (0, ("1",), ())])
-def test_cold_start_may_lose_only_updates_since_the_checkpoint(number, lost, unsaved):
-    record = create_record("everything-off", (Loss((*DATA, "write/row"), 0.2, 60),), "lab", services=DATA)
+def test_cold_start_of_an_old_record_may_lose_only_updates_since_the_checkpoint(number, lost, unsaved):
+    record = create_record("everything-off", (Loss((*DATA, "write/row"), 0.2, 60),), "lab", services=DATA, is_old=True)
     fault_s = record.header.at_s + STEADY_S
     updates = [write(n, fault_s - before_s, fault_s - before_s + 0.1) for n, before_s in enumerate((5, 4, 1))]
     result = evaluate(History([*record.events, *updates, read(number, fault_s + 62)]))
     assert (result.writes[-1].item_type, result.writes[-1].lost, result.writes[-1].unsaved) == (UPDATE, lost, unsaved)
     assert ("(update) acknowledged and lost" in result.finding.reason) is bool(lost)
+
+
+@pytest.mark.parametrize(
+    ("error", "later", "lost"), [("HTTP 503", (1,), ()), ("HTTP 503", (2, 1), ("2",)), ("", (1,), ("2",))]
+)
+def test_number_that_only_a_reader_saw_before_the_database_stopped_was_not_confirmed(error, later, lost):
+    record = create_record("everything-off", (Loss(DATA, 0.2, 60),), "lab", services=DATA)
+    updates = [write(1, STEADY_S - 3, STEADY_S - 2.5), write(2, STEADY_S - 0.3, STEADY_S + 0.1, error)]
+    reads = [read(2, STEADY_S - 0.2), *(read(number, STEADY_S + 62 + at) for at, number in enumerate(later))]
+    stopped = SaveResult(names=("a row",), is_saved=False, ended_s=STEADY_S + 60)
+    assert evaluate(History([*record.events, *updates, *reads, stopped])).writes[-1].lost == lost
+    assert evaluate(History([*record.events, *updates, *reads])).writes[-1].lost == ("2",)
 
 
 class Posts(BaseHTTPRequestHandler):

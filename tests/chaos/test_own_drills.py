@@ -359,8 +359,8 @@ RESULTS = {
     "API": ((HANG, "Then the Kubernetes API is unavailable for at most 1 s"), [Loss(API, 0.2, 4)], "1 s allowed"),
     "files": ((HANG, "Then the files are unavailable for at most 1 s"), [Loss(FILES, 0.2, 4)], "1 s allowed"),
     "a loss needs no step": ((CUT,), [LOST_ROW], "acknowledged and lost"),
-    "loss by design": ((DATABASE_OFF,), [LOST_ROW, Loss(DATA, 0.2, 40)], ""),
-    "not even that": ((DATABASE_OFF, KEPT), [LOST_ROW, Loss(DATA, 0.2, 40)], "acknowledged and lost"),
+    "nor does a cold start": ((DATABASE_OFF,), [LOST_ROW, Loss(DATA, 0.2, 40)], "acknowledged and lost"),
+    "with the step": ((DATABASE_OFF, KEPT), [LOST_ROW, Loss(DATA, 0.2, 40)], "acknowledged and lost"),
 }
 
 

@@ -18,6 +18,7 @@ from certificate.record import Record
 from common.verdict import Finding, Verdict
 from environments.load import load_environment
 from nightly.night import Night
+from tests.sabotage.features import CLAIMS, SCENARIOS
 
 SAMPLE = Record.read(Path(__file__).parents[1] / "samples/certificate-2")
 FIRST_NIGHT = datetime(2026, 12, 14, 3, tzinfo=UTC)  # a Monday
@@ -129,7 +130,10 @@ class Nights:
             return self._outcome
         findings = {"A scenario": Finding(Verdict.PROVEN)} | self._outcome
         scenarios = tuple(
-            SAMPLE.scenarios[0].model_copy(update={"name": name, "verdict": one.verdict, "reason": one.reason})
+            SAMPLE.scenarios[0].model_copy(
+                update={"name": name, "verdict": one.verdict, "reason": one.reason}
+                | ({"promises": tuple(CLAIMS[name]), "tags": tuple(SCENARIOS[name])} if name in SCENARIOS else {})
+            )
             for name, one in findings.items()
         )
         record = SAMPLE.model_copy(update={"scenarios": scenarios, "warnings": self._warnings, "began": self.now})

@@ -1,7 +1,6 @@
 """What a night runs besides the check, and what it keeps."""
 
 from datetime import UTC, datetime, timedelta
-from unittest import mock
 
 import pytest
 
@@ -12,11 +11,12 @@ from environments.hours import Hours
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Chaos
 from environments.roles import Role
-from nightly.rotation import RESTORE_TEST, list_due_drills
+from nightly.rotation import RESTORE_TEST, WAIT_TEST, list_due_drills
 from nightly.thinning import thin_out
 from tests.sabotage.features import SCENARIOS
 
 PASSED, FAILED = Finding(Verdict.PROVEN), Finding(Verdict.REFUTED, "down for 90 s")
+FLUSHES = "No disk ignores flushes"
 STOPPING = {"arbitrator-trap", "database-off", "everything-off"}
 
 
@@ -38,7 +38,7 @@ def test_drill_that_was_tested_longest_ago_runs(nights):
 
 
 def test_slower_drill_is_a_warning_that_ends_without_a_claim_of_repair(nights, mail, monkeypatch):
-    monkeypatch.setattr("nightly.rotation.list_due_drills", lambda *_: [DRILLS["worker-power"]])
+    monkeypatch.setattr("nightly.rotation.list_due_drills", lambda *_, **__: [DRILLS["worker-power"]])
     nights.slower = "slower than before: worker-power: site down, s: 78.0, usually 38.0"
     slow = nights.run(chaos="lab")
     assert ([one.text for one in slow.problems.values()], slow.has_failed) == ([nights.slower], False)
@@ -65,9 +65,8 @@ def test_drills_that_the_file_prevents_are_left_out(nights):
 
 
 def list_left_out(environment, now):
-    """The drills that would be due if none of them stopped the database."""
-    with mock.patch("nightly.rotation.may_stop_database", return_value=False):
-        every = list_due_drills(environment, {}, now)
+    """The drills that are due only on a target that waits for its disks."""
+    every = list_due_drills(environment, {}, now, is_durable=True)
     return {drill.name for drill in every} - {drill.name for drill in list_due_drills(environment, {}, now)}
 
 
@@ -75,6 +74,25 @@ def list_left_out(environment, now):
 def test_drills_that_stop_the_database_are_left_out(nights, design):
     environment = load_environment(find_environment(design)).model_copy(update={"nightly": nights.environment.nightly})
     assert list_left_out(environment, nights.now) == STOPPING
+
+
+@pytest.mark.parametrize(
+    ("findings", "is_chosen"),
+    [
+        ({WAIT_TEST: PASSED, FLUSHES: PASSED}, True),
+        ({WAIT_TEST: PASSED, FLUSHES: Finding(Verdict.NOT_TESTED)}, False),
+        ({WAIT_TEST: Finding(Verdict.NOT_TESTED), FLUSHES: PASSED}, False),
+        ({FLUSHES: PASSED}, False),
+        ({}, False),
+    ],
+)
+def test_night_stops_the_database_only_after_its_check_has_seen_the_wait(nights, findings, is_chosen):
+    with Archive.of_user() as archive:
+        for drill in DRILLS.values():
+            days = 30 if drill.name == "database-off" else 1
+            archive.store_verdicts("lab", nights.now - timedelta(days=days), {drill.description: Verdict.PROVEN})
+    nights.run(findings, chaos="lab")
+    assert (len(nights.drills), nights.drills == ["database-off"]) == (1, is_chosen)
 
 
 def test_drills_of_the_only_copy_of_the_data_are_left_out(nights):

@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 SCENARIOS = list_scenarios(FEATURES)
 STEPS = [step for scenario in SCENARIOS for step in scenario.steps]
 PROMISES = read(FEATURES / "promises.toml")
-IDS = [*(f"P{number}" for number in range(1, 14)), *(f"M{number}" for number in range(1, 6))]
+IDS = [*(f"P{number}" for number in range(1, 15)), *(f"M{number}" for number in range(1, 6))]
 PACKAGES = (
     "common",
     "environments",
@@ -222,7 +222,7 @@ def test_then_steps_that_cannot_fail_and_idle_when_steps_are_errors(source: str,
 # Rules for features
 
 
-def test_promises_equal_those_of_the_design_document() -> None:
+def test_promises_are_numbered_without_gaps() -> None:
     assert [promise.id for promise in PROMISES] == IDS
 
 

@@ -3,6 +3,7 @@
 from tests.sabotage.layers import (
     cluster,
     database,
+    durability,
     edge,
     forms,
     hosting,
@@ -23,6 +24,7 @@ ALL_MUTATIONS = tuple(
             *cluster.MUTATIONS,
             *load_balancer.MUTATIONS,
             *database.MUTATIONS,
+            *durability.MUTATIONS,
             *storage.MUTATIONS,
             *site.MUTATIONS,
             *hosting.MUTATIONS,

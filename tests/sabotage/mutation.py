@@ -39,8 +39,9 @@ class Mutation:
 
     @property
     def may_fail(self) -> frozenset[str]:
-        """The promises that must or may fail."""
-        return self.breaks.union(self.may)
+        """The promises that must or may fail. The scenarios of P14 need all machines, the database and the site."""
+        promises = self.breaks.union(self.may)
+        return promises | {"P14"} if promises & {"P1", "P2", "P3", "P5", "P7", "P12"} else promises
 
     @property
     def is_disruptive(self) -> bool:

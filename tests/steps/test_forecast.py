@@ -55,7 +55,7 @@ def test_file_of_the_guide_names_each_missing_line_with_its_promises():
         promises.setdefault(obstacle.lines[0].partition(" = ")[0], set()).update(ids)
     assert promises.pop("chaos.allowed") >= {"P1", "P2", "P3", "P4", "P5", "P6", "P7", "P9", "P12", "P13", "M3"}
     assert promises == {
-        "chaos.machines_down_max": {"P6", "P12"},
+        "chaos.machines_down_max": {"P6", "P12", "P14"},
         "edge.outside": {"P9"},
         "edge.imap": {"P10"},
         "edge.unauthorised_email": {"P10"},
@@ -144,7 +144,7 @@ def test_plan_of_a_build_prints_the_forecast():
     console = Console(file=io.StringIO())
     print_forecast(console, "lab")
     assert console.file.getvalue().splitlines()[1:] == [
-        "A full test run can test 15 of 17 promises; not tested: M1, M2",
+        "A full test run can test 16 of 18 promises; not tested: M1, M2",
         "  M1: the target has one host (hypervisor.hosts)",
         "  M2: the target has no shared storage (hypervisor.shared_storage)",
         "That run: haproof certify --env=lab --chaos lab",

@@ -76,7 +76,6 @@ def events(drill: Drill, lost: Sequence[ServiceLoss]) -> Iterator[Event]:
         command=f"python -m chaos run {drill.name} --env {ENVIRONMENT.name} --chaos {ENVIRONMENT.name} --seed 7",
         began=START,
         at_s=0.0,
-        loss_window_s=drill.loss_window_s,
         intervals_s=INTERVALS_S,
         roles={machine.name: machine.role for machine in ENVIRONMENT.machines},
     )

@@ -192,8 +192,11 @@ def create_requests(service, interval_s, losses, faults_s, end_s):
             yield StoredItem(**item)
 
 
-def create_record(name, losses=(), env="lab", promised_s=(), services=(), round_s=0.0):
-    """The record of a complete drill that probes `services`; each round lasts `round_s`, or until all is well."""
+def create_record(name, losses=(), env="lab", promised_s=(), services=(), round_s=0.0, *, is_old=False):
+    """The record of a complete drill that probes `services`; each round lasts `round_s`, or until all is well.
+
+    `is_old`: as a version wrote it that excused lost writes.
+    """
     drill, rounds, limits = plan(name, env, promised_s)
     services = services or tuple(WITH_CACHE_S if load(env).page_cache else INTERVALS_S)
     events = [
@@ -203,7 +206,7 @@ def create_record(name, losses=(), env="lab", promised_s=(), services=(), round_
             seed=SEED,
             command="",
             at_s=0.0,
-            loss_window_s=drill.loss_window_s,
+            loss_window_s=drill.loss_window_s if is_old else 0.0,
             intervals_s={service: WITH_CACHE_S[service] for service in services},
             roles={machine.name: machine.role for machine in load(env).machines},
         ),
@@ -221,7 +224,7 @@ def create_record(name, losses=(), env="lab", promised_s=(), services=(), round_
             events.append(Phase(name=phase, at_s=at_s))
         for fault in faults:
             names, hold_s = tuple(machine.name for machine in fault.machines), fault.step.hold_s
-            fields = {"name": fault.kind.name, "targets": names, "may_lose_data": fault.step.may_lose_data}
+            fields = {"name": fault.kind.name, "targets": names, "may_lose_data": is_old and fault.step.may_lose_data}
             fields["host"] = fault.kind.host
             for step, after_s in (("inject", 0), ("injected", 0.2), ("heal", hold_s), ("healed", hold_s + 1)):
                 events.append(FaultEvent(step=step, at_s=began_s + fault.step.after_s + after_s, **fields))

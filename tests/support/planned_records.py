@@ -80,6 +80,7 @@ class Plan:
     limits: Sequence
     rounds: Sequence[Round]
     lead_s: float = 0.0
+    loss_window_s: float = 0.0  # as in old records
     edit: Callable[[list[dict]], list[dict]] = list
 
     def changed(self, **changes) -> "Plan":
@@ -90,7 +91,7 @@ def judge(plan: Plan, *losses: Loss, stop: tuple[float, str] | None = None):
     """Judge the record of a drill. `stop`: so many seconds after the first fault, a guard stops it."""
     drill = plan.drill
     header = {"kind": "header", "format": FORMAT, "drill": drill.name, "environment": plan.env, "seed": SEED}
-    header |= {"command": "", "at_s": 0.0, "loss_window_s": drill.loss_window_s}
+    header |= {"command": "", "at_s": 0.0, "loss_window_s": plan.loss_window_s}
     events = [header | {"intervals_s": plan.intervals_s, "roles": plan.roles}]
     events += [limit.model_dump() for limit in plan.limits if limit.service in plan.intervals_s]
 

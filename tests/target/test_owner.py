@@ -159,7 +159,7 @@ def test_site_is_brought_in_with_its_files_and_its_front_page(owners_target, sit
 
 def test_plan_leaves_only_the_unbuilt_promises_untested(owners_target, file, say):
     code, output = run(say, "pytest", f"--env={file}", "--chaos", NAME, "--plan")
-    assert "can test 15 of 17 promises; not tested: M1, M2\n" in output
+    assert "can test 16 of 18 promises; not tested: M1, M2\n" in output
     assert code == 0
 
 

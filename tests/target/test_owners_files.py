@@ -155,7 +155,7 @@ def test_three_lines_give_the_machines_and_the_workload(haproof, built, three_li
     assert [(one.name, one.role) for one in record.machines] == [(node.name, node.role) for node in nodes]
     assert "workload default/deployment/wordpress: 3 Pods on" in output
     assert "of 6 promises" in record.summary
-    assert "only for targets that haproof builds: P4, P6, P8, P9, P10, P11, P13, M1, M2, M3, M4, M5" in record.summary
+    assert "that haproof builds: P4, P6, P8, P9, P10, P11, P13, P14, M1, M2, M3, M4, M5" in record.summary
 
 
 def test_lost_worker_gives_the_same_result_as_with_the_full_file(haproof, built, three_lines, author, tmp_path):
