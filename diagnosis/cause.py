@@ -16,8 +16,9 @@ from common.command import spell
 from environments.model import Environment, Machine
 from environments.placement import list_needed_roles, select_managed
 from environments.roles import Role
-from provisioning.actions.ndb import UNITS
+from provisioning.actions.ndb import DATA_DIRECTORY, UNITS
 from provisioning.actions.site import RECOVERY
+from provisioning.clients.disks import STALL_S, Stall
 from provisioning.clients.proxmox import OFFLINE
 from provisioning.clients.public_name import MISSING_REMEMBERED_MIN
 from provisioning.edge.connector import UNIT as CLOUDFLARED
@@ -47,17 +48,22 @@ class MachineReport:
     """What a machine reports over SSH: services that do not run, with their state, and full directories.
 
     `unknown` is why it reports nothing although it runs: it refuses the login, or is too slow. `journal` has the last
-    errors of its services.
+    errors of its services. `stalled` is the disk of a data node, if a small write to it has not finished.
     """
 
     stopped: Mapping[str, str] = field(default_factory=dict)
     full: tuple[str, ...] = ()
     unknown: str = ""
     journal: tuple[str, ...] = ()
+    stalled: Stall | None = None
 
     def __str__(self) -> str:
         services = [f"{service} {state}" for service, state in self.stopped.items()]
-        return ", ".join([*services, *(f"{directory} full" for directory in self.full), self.unknown]).strip(", ")
+        disks = [
+            *(f"{directory} full" for directory in self.full),
+            f"{self.stalled.device} stalls" if self.stalled else "",
+        ]
+        return ", ".join(filter(None, (*services, *disks, self.unknown)))
 
 
 @dataclass(frozen=True)
@@ -251,6 +257,9 @@ class Analysis:
     def _conclude_readable(self, causes: Sequence[Cause]) -> Conclusion:
         """Visitors get the front page; `causes` are the faults of parts."""
         trace = self.checks.trace
+        stalled = {name for name, report in self.checks.inside.items() if report.stalled}
+        if stalls := [cause for cause in causes if cause.machine and cause.machine.name in stalled]:
+            return _conclude(SiteState.REDUCED, "The site works for readers, but all writers wait", stalls, causes)
         if writes := _select_certain(trace.writes):
             # A full disk is the cause of the error that an editor gets.
             full = [c for c in causes if c.machine and self.checks.inside.get(c.machine.name, MachineReport()).full]
@@ -427,6 +436,8 @@ class Analysis:
         """What is wrong on a machine that runs."""
         if report.unknown:
             return Cause(f"{name} {report.unknown}", (), certain=False)
+        if report.stalled:
+            return self._describe_stall(machine, name, report.stalled)
         stopped = {service: state for service, state in report.stopped.items() if not self._is_consequence(service)}
         # systemd already restarts a service that crashes: that helps only after its disk has room again.
         restarted = [service for service, state in stopped.items() if state != CRASHING or report.full]
@@ -441,6 +452,17 @@ class Analysis:
             commands = ["journalctl --vacuum-size=50M", *sizes, *commands]
         ssh_commands = tuple(manual.on_machine(self.environment, machine, command) for command in commands)
         return Cause(what, ssh_commands, machine, evidence=report.journal) if stopped or report.full else None
+
+    def _describe_stall(self, machine: Machine, name: str, stall: Stall) -> Cause:
+        """NDB completes no checkpoint until every running data node has saved it."""
+        environment = self.environment
+        look = manual.on_hypervisor(environment, "pvesm status", node=self.checks.hosts.get(machine.name, ""))
+        thaw = manual.on_machine(environment, machine, f"fsfreeze --unfreeze {stall.mount_point}")
+        evidence = (
+            f"a write of 4 KiB to {DATA_DIRECTORY} was not on the disk after {STALL_S} s",
+            "the first command shows the host's storages; the second helps if a backup has left the disk frozen",
+        )
+        return Cause(f"the disk {stall.device} of {name} stalls", (look, thaw), machine, evidence=evidence)
 
     def _is_consequence(self, service: str) -> bool:
         """Whether a service is down because of others: an API server exits when etcd loses its quorum."""

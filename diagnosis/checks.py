@@ -45,8 +45,9 @@ from diagnosis.trace import Tracer
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
+from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.clients.cloudflare import PROTECTED, Account
-from provisioning.clients.disks import build_disk_script, parse_disks
+from provisioning.clients.disks import build_disk_script, build_stall_script, parse_disks, parse_stall
 from provisioning.clients.proxmox import HypervisorError
 from provisioning.clients.public import PublicHost, redirects_to_login
 from provisioning.clients.ssh import HostKeyChanged, Unreachable
@@ -92,10 +93,11 @@ def build_report_script(environment: Environment, machine: Machine) -> str:
     # cloudflared keeps running when it cannot do its work.
     is_well = "false" if machine.role is Role.TUNNEL else "systemctl is-active -q $unit"
     journal = "journalctl -u $unit -n 30 --since -10min --no-pager -q -o cat"
+    stall = f"; {build_stall_script(DATA_DIRECTORY)}" if machine.role is Role.NDB_DATA else ""
     return (
         f"systemctl show -p LoadState -p ActiveState -p SubState -- {units}; ss -Hltn; "
         f'for unit in {units}; do {is_well} || {journal} | sed "s/^/journal $unit /"; done; '
-        f"{build_disk_script(environment, machine)}"
+        f"{build_disk_script(environment, machine)}{stall}"
     )
 
 
@@ -122,7 +124,7 @@ def parse_machine_report(environment: Environment, role: Role, output: str) -> M
         for unit in (stopped or activity)
         for line in select_errors(re.findall(rf"^journal {re.escape(unit)} (.*)$", output, re.MULTILINE))
     ]
-    return MachineReport(stopped, tuple(full), journal=tuple(journal))
+    return MachineReport(stopped, tuple(full), journal=tuple(journal), stalled=parse_stall(output))
 
 
 def _describe_unit(state: Mapping[str, str]) -> str:
@@ -217,6 +219,9 @@ def _collect(session: Session, results: Mapping[str, Any]) -> Checks:
     placement = results.get(HYPERVISOR, Placement({}, {}))
     states = {name: results.get(name, UNFINISHED) for name in list_parts(environment)}
     reports = {m.name: results.get(_name_report(m), MachineReport(unknown=SLOW)) for m in environment.machines}
+    trace = results.get(TRACE, Trace(UNFINISHED))
+    if any(report and report.stalled for report in reports.values()):  # the test's writes are undone, and wait for none
+        trace = replace(trace, editors="wait for a disk")
     outside = UNFINISHED if environment.edge else HEALTHY_STATE
     return Checks(
         states,
@@ -230,7 +235,7 @@ def _collect(session: Session, results: Mapping[str, Any]) -> Checks:
         healer_log=journal.log if journal.log.exists() else None,  # exists only if the healer failed
         holder=session.state.holder(),
         remote_holder=results.get(LOCK),
-        trace=results.get(TRACE, Trace(UNFINISHED)),
+        trace=trace,
         hosts=placement.hosts,
         readers=results.get(READERS, {}),
     )

@@ -1,6 +1,7 @@
-"""How full the file systems of a machine are."""
+"""How full the file systems of a machine are, and whether one stalls."""
 
 import re
+import shlex
 from dataclasses import dataclass
 
 from environments.model import Environment, Machine
@@ -8,6 +9,25 @@ from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.nas.jobs import DEFINE_WITHOUT_NAS
 
 READ_USAGE = "stat -f -c 'disk %i %a %b %d %c %n'"  # and directories
+STALL_S = 5
+# A write that hangs cannot be killed, so nothing waits for it; its file has no name, and ends with the process. Only a
+# process that waits in the kernel (state D) counts: on a busy machine, it may not have got that far.
+FIND_STALL = """\
+import os, select, subprocess, sys
+directory, limit_s = sys.argv[1], float(sys.argv[2])
+ended, held = os.pipe()
+if not (child := os.fork()):
+    os.closerange(0, 3)
+    try:
+        file = os.open(directory, os.O_WRONLY | os.O_TMPFILE)
+        os.write(file, bytes(4096))
+        os.fsync(file)
+    finally:
+        os._exit(0)
+os.close(held)
+if not select.select([ended], [], [], limit_s)[0] and ") D " in open(f"/proc/{child}/stat").read():
+    print("stalled", subprocess.getoutput(f"findmnt --noheadings --output SOURCE,TARGET --target {directory}"))
+"""
 
 
 @dataclass(frozen=True)
@@ -17,6 +37,14 @@ class Disk:
     directory: str
     used: float
     inodes_used: float
+
+
+@dataclass(frozen=True)
+class Stall:
+    """A disk to which a small write has not finished."""
+
+    device: str
+    mount_point: str
 
 
 def build_disk_script(environment: Environment, machine: Machine) -> str:
@@ -33,3 +61,14 @@ def parse_disks(output: str) -> list[Disk]:
         used, inodes_used = 1 - blocks_free / blocks if blocks else 0, 1 - inodes_free / inodes if inodes else 0
         disks.setdefault(id_, Disk(directory, used, inodes_used))
     return list(disks.values())
+
+
+def build_stall_script(directory: str) -> str:
+    """It writes and syncs one block in a directory, and ends after STALL_S at the latest."""
+    return shlex.join(["python3", "-IS", "-c", FIND_STALL, directory, str(STALL_S)])
+
+
+def parse_stall(output: str) -> Stall | None:
+    """What that script has found."""
+    match = re.search(r"^stalled (\S+) +([\w./-]+)$", output, re.MULTILINE)
+    return match and Stall(*match.groups())
