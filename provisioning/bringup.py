@@ -17,6 +17,7 @@ from provisioning.actions.addons import (
     configure_flannel,
     keep_address_steady,
 )
+from provisioning.actions.checkpoint import Saved
 from provisioning.actions.containerd import ContainerdUpgraded
 from provisioning.actions.control_plane import ControlPlaneConfigured
 from provisioning.actions.drain import NodesUncordoned, has_one_worker
@@ -51,6 +52,7 @@ from provisioning.edge.connector import Connector
 from provisioning.edge.detour import TunnelDetoured
 from provisioning.edge.forms import FormsClosed, FormsOpened
 from provisioning.edge.publish import AccessDeclared, ConnectorRunning, HostNamed, PublicHostReady, TunnelDeclared
+from provisioning.images.repair import ImagesRepaired
 from provisioning.nas.move import FilesPlaced
 from provisioning.page_cache.address import AddressAtCaches, AddressAtMetalLb, CacheServiceDeclared
 from provisioning.page_cache.leftovers import CachesRemoved
@@ -130,8 +132,9 @@ def create_actions(
         *((RestoreBegun(restore),) if restore else ()),
         prepared,
         FormerNodesBackedUp(survey),
+        ImagesRepaired(survey),
         ndb,
-        DatabaseDeclared(database, survey.running),
+        Saved(DatabaseDeclared(database, survey.running), database),
         ControlPlaneInitialised(kubeadm),
         api,
         EndpointMoveBackedUp(survey),
@@ -173,9 +176,9 @@ def create_actions(
         SiteDeclared(cluster, find_name_server=survey.find_name_server),
         site,
         SqlNodesRestarted(database, ndb_cluster, survey.running, prepared.ndb_digest),
-        AccountsTidied(database, survey.running, lambda: survey.recorded("account")),
-        SiteInstalled(cluster, database, find_site_evidence=survey.find_site_evidence),
-        SiteSettings(environment, database, cluster.exists, survey.recorded),
+        Saved(AccountsTidied(database, survey.running, lambda: survey.recorded("account")), database),
+        Saved(SiteInstalled(cluster, database, find_site_evidence=survey.find_site_evidence), database),
+        Saved(SiteSettings(environment, database, cluster.exists, survey.recorded), database),
         SitePatched(cluster, Precaution(survey)),
         SiteFinished(survey),
         *((AccessDeclared(account, state), FormsOpened(account), TunnelDeclared(account)) if account else ()),

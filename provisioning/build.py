@@ -16,6 +16,7 @@ from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.secret import SecretMissing
 from provisioning.action import Action, ActionFailed, BuildFailed, SupportsManualSettings, read_response_body
+from provisioning.clients.durable import changing
 
 # Errors of the target that an action did not handle. Any other exception is a bug, and shows its traceback.
 TARGET_ERRORS = (
@@ -112,7 +113,7 @@ def _run_action(action: Action, check: Callable[[Sequence[str]], None] | None) -
             lines.update(dict.fromkeys(pending))
             if pending and check:
                 check(pending)
-                with raising_discarded_interrupts():
+                with raising_discarded_interrupts(), changing():
                     action.apply()
         except ApiException as error:
             if ETCD_ERROR.search(read_response_body(error)) and next(attempts, None) is not None:

@@ -17,7 +17,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
     "machines": ("machines configured",),
     "hosts of the machines": ("machines placed", "Proxmox HA declared"),
     # The first SSH connection to a machine pins its host key, which the preparation needs.
-    "packages, files and services of the machines": ("machines reachable", "machines prepared"),
+    "packages, files and services of the machines": ("machines reachable", "machines prepared", "images repaired"),
     "Kubernetes cluster": (
         "control plane configured",
         "pod network",

@@ -15,6 +15,7 @@ from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.machines import in_parallel, is_responding
+from provisioning.clients.durable import SYNC
 from provisioning.clients.ssh import Shell, Unreachable
 from provisioning.target.releases import parse_version
 
@@ -160,7 +161,7 @@ def kubeadm_script(command: str) -> str:
     """The script that runs `kubeadm COMMAND` on a machine, with its configuration from standard input.
 
     If an earlier build was killed, its kubeadm may still run there: the script waits for it and keeps its result.
-    Kubeadm does not sync its files: a power cut in the next half-minute would leave them empty, hence `sync`.
+    The marker is on disk before kubeadm's first file, and stays until its last one is.
     """
     return f"""
         exec 9>/run/haproof-kubeadm
@@ -170,8 +171,8 @@ def kubeadm_script(command: str) -> str:
         elif [ -e {NODE} ]; then
             exit 0
         fi
-        mkdir -p $(dirname {MARKER}) && touch {MARKER} && sync
-        kubeadm {command} --config /dev/stdin 9>&- && sync && rm {MARKER}
+        mkdir -p $(dirname {MARKER}) && touch {MARKER} && {SYNC}
+        kubeadm {command} --config /dev/stdin 9>&- && {SYNC} && rm {MARKER}
     """
 
 

@@ -22,8 +22,9 @@ from environments.model import Environment, Machine
 from environments.placement import choose_storage
 from provisioning.action import Action, ActionFailed, explain_request_error
 from provisioning.actions.hosts import DrivesShared, MachinesPlaced
+from provisioning.clients.durable import CHANGING
 from provisioning.clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm
-from provisioning.clients.ssh import Shell
+from provisioning.clients.ssh import HostKeyChanged, Shell
 from provisioning.target.disks import find_missing_disks, new_disk_parameters, parse_disks
 from provisioning.target.host_proof import HostProofs
 from provisioning.target.identity import format_identity
@@ -35,8 +36,7 @@ COPY_TIMEOUT_S = 1800
 TEMPLATE_TAG, TEMPLATE_MARK = "haproof-template", "haproof template"
 # SSH works before cloud-init has finished, which may still lock apt. Its exit code is not 0 after mere warnings.
 CLOUD_INIT_TIMEOUT_S = 900
-# A power cut in the first half-minute would leave empty host keys, and SSH would never work again: hence `sync`.
-AWAIT_CLOUD_INIT = "! command -v cloud-init > /dev/null || cloud-init status --wait > /dev/null; sync"
+AWAIT_CLOUD_INIT = "! command -v cloud-init > /dev/null || cloud-init status --wait > /dev/null || true"
 CLOUD_INIT_DONE = "! command -v cloud-init > /dev/null || ! cloud-init status | grep -q running"
 DEFAULT_CPU_UNITS = 100  # of Proxmox VE, for a machine without the setting
 REMOVED_TAG = "haproof-removed"  # set besides the target's tag on machines that were removed from the file
@@ -52,10 +52,11 @@ def in_parallel(items: Sequence[Item], work: Callable[[Item], Any]) -> None:
     After Ctrl-C, `work` sends no further command, nor any request to the hypervisor that changes something. The
     KeyboardInterrupt is raised when the current ones have finished, because the caller then releases its lock.
     """
-    interrupted, released = Event(), Event()
+    interrupted, released, is_changing = Event(), Event(), CHANGING.get()
 
     def work_when_released(item: Item) -> None:
         released.wait()  # the pool does not wait for a thread whose start was interrupted
+        CHANGING.set(is_changing)
         if not interrupted.is_set():
             work(item)
 
@@ -560,11 +561,31 @@ class MachinesReachable:
         """Wait; raises ActionFailed, immediately if a host key has changed or a new machine is not genuine."""
 
         def await_machine(machine: Machine) -> None:
-            self.context.shell.wait(machine, BOOT_TIMEOUT_S)
+            try:
+                self.context.shell.wait(machine, BOOT_TIMEOUT_S)
+            except ActionFailed as error:
+                address = str(self.context.environment.address(machine))
+                if not self.context.proofs.is_pending(machine) or not is_responding(address):
+                    raise
+                self._repeat_first_boot(machine, has_new_keys=isinstance(error, HostKeyChanged))
             self.context.shell.check(machine, AWAIT_CLOUD_INIT, timeout_s=CLOUD_INIT_TIMEOUT_S)
             self.context.proofs.check(self.context.shell, machine)
 
         in_parallel(self._find_unready(), await_machine)
+
+    def _repeat_first_boot(self, machine: Machine, *, has_new_keys: bool) -> None:
+        """Get SSH to a machine that has not proven its identity yet; raises ActionFailed.
+
+        A power cut during its first boot may have lost its host keys, or left them and its user's key empty. cloud-init
+        writes them only for a new instance, which another password hash makes it.
+        """
+        context = self.context
+        context.shell.forget(machine)
+        if not has_new_keys:
+            LOG.warning("SSH does not work on the new machine %s: its first boot is repeated", machine.name)
+            context.hypervisor.call("put", f"qemu/{machine.vmid}/config", cipassword=context.proofs.renew_hash(machine))
+            context.hypervisor.reboot(machine.vmid)
+        context.shell.wait(machine, BOOT_TIMEOUT_S)
 
 
 def list_creation_actions(context: MachineContext) -> tuple[Action, ...]:

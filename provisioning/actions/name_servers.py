@@ -19,7 +19,7 @@ from provisioning.nodes.texts import KEEP_HOST_KEYS, KEEP_HOST_KEYS_FILE
 from provisioning.target.survey import Contents, Survey
 
 # With other name servers, cloud-init takes the machine for a new one, and would replace its pinned host keys.
-SAVE_HOST_KEYS = f"! command -v cloud-init > /dev/null || printf %s '{KEEP_HOST_KEYS}' > {KEEP_HOST_KEYS_FILE} && sync"
+SAVE_HOST_KEYS = f"! command -v cloud-init > /dev/null || printf %s '{KEEP_HOST_KEYS}' > {KEEP_HOST_KEYS_FILE}"
 
 
 def is_unprepared(disk: Contents) -> bool:

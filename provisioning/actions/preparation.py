@@ -25,6 +25,7 @@ from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption, explain_request_error
 from provisioning.actions.addons import name_flannel_image
 from provisioning.actions.guest_agent import wait_for_agent
+from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.site import PROBE_PATH
 from provisioning.clients.ssh import Shell
@@ -114,6 +115,8 @@ class NodesPrepared:
     def apply(self) -> None:
         """Prepare all machines in parallel; raises ActionFailed for the first one that failed."""
         result = self._run(self.machines, apply=True)
+        # pyinfra has its own connections. Any command of the shell syncs, while an action is applied.
+        in_parallel(self.machines, lambda machine: self.shell.check(machine, "true"))
         for machine in self.machines:
             if (node := result.nodes.get(machine.name)) and START_GUEST_AGENT in node.changes:
                 wait_for_agent(self.survey.hypervisor, self.shell, machine)

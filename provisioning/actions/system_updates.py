@@ -32,7 +32,7 @@ LIST = f"""
     apt-get --simulate {UPGRADE} || exit
     ! test -e {RESTART_DUE} || echo {RESTART_DUE}
 """
-INSTALL = f"touch {RESTART_DUE}\n{APT} {UPGRADE}\nsync"
+INSTALL = f"touch {RESTART_DUE}\n{APT} {UPGRADE}"
 NAMED_MAX = 3
 
 

@@ -12,6 +12,7 @@ from provisioning.action import Action, ActionFailed, Interruption
 from provisioning.actions.drain import has_one_worker, require_drainable
 from provisioning.actions.rolling import APT, Rollout
 from provisioning.backup.precaution import Precaution
+from provisioning.clients.durable import SYNC
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.target.releases import CONTROL_PLANE, KUBELET, list_behind, list_minors
 from provisioning.target.survey import UPGRADING
@@ -30,7 +31,7 @@ def install(prefix: str, *packages: str) -> str:
 def mark_while(part: str, *commands: str) -> str:
     """A script that leaves a file behind unless all commands succeed, also after a power cut."""
     return "\n".join(
-        (f"mkdir -p {UPGRADING}", f"touch {UPGRADING}/{part}", "sync", *commands, "sync", f"rm {UPGRADING}/{part}")
+        (f"mkdir -p {UPGRADING}", f"touch {UPGRADING}/{part}", SYNC, *commands, SYNC, f"rm {UPGRADING}/{part}")
     )
 
 

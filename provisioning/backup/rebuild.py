@@ -17,6 +17,7 @@ from common.text import escape_line
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed, Remark
+from provisioning.actions import checkpoint
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database, quote_sql
 from provisioning.backup.content import CONTENT
 from provisioning.backup.existing import ExistingSite, read_existing_site
@@ -227,7 +228,8 @@ class RestoreRecord:
 
     def write(self, *keys: str) -> None:
         """Replace the record; raises ActionFailed."""
-        script = f"mkdir -p $(dirname {RESTORED}) && cat > {RESTORED}.new && mv {RESTORED}.new {RESTORED}"
+        new = f"{RESTORED}.new"
+        script = f"mkdir -p $(dirname {new}) && cat > {new} && sync {new} && mv {new} {RESTORED}"
         self.survey.shell.check(self.server, script, stdin="".join(f"{key}\t{self.source}\n" for key in keys))
         self.survey.refresh([self.server])
 
@@ -294,6 +296,7 @@ class SiteRestored:
             source.inventory.check_files(shell, server, f"{export}/{CONTENT}")
             source.inventory.check_rows(self.database)
         shell.check(server, create_file_job(f"rm -rf {folder}"))
+        checkpoint.await_saved(self.database)
         record.write("restored")
 
     def _import_dump(self, node: Database, folder: str, script: str) -> None:

@@ -137,5 +137,6 @@ def write_files(shell: Shell, machine: Machine, files: Mapping[str, str]) -> Non
     lines = ["set -e", "umask 077", f"mkdir -p {SSH_FOLDER}"]
     for path, text in files.items():
         mode = "700" if path.startswith(FOLDER) else "644"
-        lines += [f"printf %s {shlex.quote(text)} > {path}.new", f"chmod {mode} {path}.new", f"mv {path}.new {path}"]
+        lines += [f"printf %s {shlex.quote(text)} > {path}.new", f"chmod {mode} {path}.new"]
+        lines += [f"sync {path}.new", f"mv {path}.new {path}"]
     shell.check(machine, "sh", stdin="\n".join(lines) + "\n")

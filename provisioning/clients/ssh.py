@@ -20,6 +20,7 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine, Ssh
 from environments.target import Target
 from provisioning.action import ActionFailed
+from provisioning.clients.durable import CHANGING, SYNC_TIMEOUT_S, make_durable
 from provisioning.target.state import State
 
 LOG = logging.getLogger(__name__)
@@ -119,15 +120,19 @@ class Shell(Generic[Target_co]):
     ) -> CommandResult:
         """Run `script` with sh as root on `machine`, with a text or an open file as its input; raises Unreachable.
 
-        Pass secrets in `stdin`, never in `script`, which is visible in the machine's process list.
+        Pass secrets in `stdin`, never in `script`, which is visible in the machine's process list. While an action
+        is applied, a command ends only when its changes are on disk.
         """
         raise_if_interrupted()
         timeout_s = min(timeout_s, self.limit_s or timeout_s)
+        sent = script
+        if CHANGING.get() and self.limit_s is None:
+            sent, timeout_s = make_durable(script), timeout_s + SYNC_TIMEOUT_S
         address = str(self.environment.address(machine))
         known = self.pinned(machine)
         try:
             done = subprocess.run(
-                self.command(machine, script),
+                self.command(machine, sent),
                 **({"input": stdin} if isinstance(stdin, str) else {"stdin": stdin}),
                 capture_output=True,
                 text=True,

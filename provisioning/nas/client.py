@@ -43,12 +43,10 @@ def become_client(shell: Shell, server: Machine, place: Place) -> None:
     shell.check(server, UNMOUNT)
     write_files(shell, server, create_client_files(shell.environment, place))
     shell.check(server, REMOVE_SERVER)
-    start = f"chmod 755 {RUN_ON_FILES} && systemctl daemon-reload && systemctl enable -q --now {NAS_UNIT} && sync"
+    start = f"chmod 755 {RUN_ON_FILES} && systemctl daemon-reload && systemctl enable -q --now {NAS_UNIT}"
     shell.check(server, f"{start} && {IS_MOUNTED} || {{ journalctl -u {NAS_UNIT} -n 5 --no-pager -o cat; exit 1; }}")
 
 
 def leave_nas(shell: Shell, server: Machine) -> None:
     """Unmount the NAS for good; raises ActionFailed."""
-    shell.check(
-        server, f"{UNMOUNT} && rm -f {RUN_ON_FILES} {UNIT_FILE} {NAS_RECORD} && systemctl daemon-reload && sync"
-    )
+    shell.check(server, f"{UNMOUNT} && rm -f {RUN_ON_FILES} {UNIT_FILE} {NAS_RECORD} && systemctl daemon-reload")

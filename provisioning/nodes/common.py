@@ -7,7 +7,7 @@ from pyinfra import host
 from pyinfra.operations import apt, files, server, systemd
 
 from environments.roles import ROLES, Role
-from provisioning.nodes import facts
+from provisioning.nodes import atomic, facts, installations
 from provisioning.nodes.job import AptSourceJob, NodeJob
 from provisioning.nodes.texts import (
     DISK_DEVICE,
@@ -71,7 +71,7 @@ def mount_disks(node: NodeJob) -> None:
 
 def write_file(name: str, path: str, text: str, *, mode: str = "644") -> Any:
     """Write a file that root owns; returns pyinfra's operation, which knows whether the file changed."""
-    return files.put(name=name, src=StringIO(text), dest=path, mode=mode, user="root", group="root")
+    return atomic.put(name=name, src=StringIO(text), dest=path, mode=mode)
 
 
 def run_after(written: Any, *, interrupted: bool) -> dict[str, Any]:
@@ -107,9 +107,11 @@ def load_rules(subject: str, unit: str, path: str, text: str) -> None:
 
 
 def finish_installations() -> None:
-    """Finish an interrupted installation, without which apt refuses to work."""
+    """Let apt sync its work, and finish an interrupted installation, without which apt refuses to work."""
+    for path, text in installations.render_files().items():
+        write_file(f"write {path}", path, text)
     if host.get_fact(facts.HalfInstalled):
-        server.shell(name="finish half-installed packages", commands=["dpkg --configure -a"], **RETRIES)
+        server.shell(name="finish half-installed packages", commands=[installations.render_repair()], **RETRIES)
 
 
 def write_hosts(node: NodeJob) -> None:

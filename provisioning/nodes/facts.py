@@ -8,6 +8,7 @@ from typing import Any
 from pyinfra.api import FactBase
 
 from provisioning.clients.systemd import started_before
+from provisioning.nodes.installations import LIST_LEFT_MARKERS
 
 DEBIAN_SOURCES = "/etc/apt/sources.list.d/debian.sources"
 FSTAB_SWAP = r"^[^#]+[[:space:]]swap[[:space:]]"
@@ -76,6 +77,14 @@ class DisksToMount(Lines):
         return "; ".join(checks)
 
 
+class IsMissing(Answer):
+    """Whether there is no file at a path."""
+
+    def command(self, path: str) -> str:
+        """A link to nothing counts as missing."""
+        return f"test -e {path} && echo no || echo yes"
+
+
 class Swaps(Lines):
     """Active swap areas."""
 
@@ -95,15 +104,16 @@ class SwapMasked(Answer):
 
 
 class HeldPackages(Lines):
-    """Packages that apt holds back."""
+    """Packages that apt holds back; from dpkg, because apt fails while one of its lists is damaged."""
 
-    command = "apt-mark showhold"
+    command = r"dpkg --get-selections | sed -n 's/[[:space:]]*hold$//p'"
 
 
 class HalfInstalled(Lines):
-    """Signs of an interrupted dpkg: packages that are not configured, or entries in its journal."""
+    """Signs of an interrupted apt: packages that are not configured, entries in dpkg's journal, or markers."""
 
-    command = "dpkg --audit; ls /var/lib/dpkg/updates"  # the journal, while dpkg runs or after it was killed
+    # The journal has entries while dpkg runs, or after it was killed.
+    command = f"dpkg --audit; ls /var/lib/dpkg/updates; {LIST_LEFT_MARKERS} || true"
 
 
 class OomScoreLowerable(Answer):

@@ -1,9 +1,12 @@
 """Prepares a machine for kubeadm."""
 
+from pathlib import Path
+
 from pyinfra import host
 from pyinfra.operations import files, server, systemd
 
 from environments.roles import Role
+from provisioning.images import unpack
 from provisioning.nodes import facts, helm, speaker
 from provisioning.nodes.common import add_source, install_packages, run_after, write_file, write_unit_file
 from provisioning.nodes.job import SYSCTLS, Job, KubernetesJob, NodeJob
@@ -11,9 +14,10 @@ from provisioning.nodes.packages import CONTAINERD_PACKAGE, KUBERNETES_PACKAGES,
 from provisioning.nodes.texts import render
 
 CONTAINERD_CONFIG = "/etc/containerd/config.toml"
+CONTAINERD_ROOT, UNPACK = "/var/lib/containerd", "/usr/local/lib/haproof-unpack.py"
 KUBELET_DROP_IN = "/etc/systemd/system/kubelet.service.d/20-runtime.conf"
 CERTIFICATES = "haproof-certificates"  # the units that renew them
-PREREQUISITES = ["ca-certificates", "containerd", "curl", "gnupg", "iptables", "nfs-common", "openssl"]
+PREREQUISITES = ["ca-certificates", "containerd", "curl", "gnupg", "iptables", "nfs-common", "openssl", "zstd"]
 
 
 def prepare(job: Job, node: NodeJob) -> None:
@@ -59,8 +63,10 @@ def container_runtime(job: KubernetesJob) -> None:
         install_packages("install containerd", [CONTAINERD_PACKAGE], listed=True)
     else:
         install_packages("install prerequisites", PREREQUISITES)
+        write_file("write the program that syncs images", UNPACK, Path(unpack.__file__).read_text("utf-8"))
     template = "containerd-2.toml.j2" if job.containerd else "containerd.toml.j2"
-    text = render(template, restrict_oom_score_adj=not host.get_fact(facts.OomScoreLowerable))
+    is_restricted = not host.get_fact(facts.OomScoreLowerable)
+    text = render(template, restrict_oom_score_adj=is_restricted, unpack=UNPACK, root=CONTAINERD_ROOT)
     config = write_file("write containerd's configuration", CONTAINERD_CONFIG, text)
     write_file("write crictl's configuration", "/etc/crictl.yaml", render("crictl.yaml.j2"))
     for registry in dict.fromkeys([*REGISTRIES, job.cni_registry]):

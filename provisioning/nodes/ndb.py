@@ -3,9 +3,10 @@
 It does not start them, because the order across machines matters (see `provisioning.actions.ndb`).
 """
 
+from pyinfra import host
 from pyinfra.operations import files, server, systemd
 
-from provisioning.nodes import ndb_firewall
+from provisioning.nodes import facts, ndb_firewall
 from provisioning.nodes.common import add_source, install_packages, load_rules, write_file, write_unit_file
 from provisioning.nodes.job import Job, NdbJob, NodeJob
 from provisioning.nodes.packages import DATA_PACKAGES, MANAGEMENT_PACKAGES
@@ -13,6 +14,8 @@ from provisioning.nodes.texts import SQL_PACKAGES, connect_string, digest, membe
 
 CONFIG = "/etc/mysql/ndb-config.ini"
 SQL_CONFIG = "/etc/mysql/haproof.cnf"
+SQL_DIRECTORY, INITIALISE = "/var/lib/mysql", "/usr/local/lib/haproof-initialise-mysql"
+INSTALLING = "/var/lib/haproof/installing-mysql"
 # A client that loses power keeps its connection and its locks: by default for two hours, or for 15 minutes if a
 # response was on its way. With these settings, Linux closes both kinds after about 100 s.
 DEAD_CLIENTS = {"tcp_keepalive_time": 60, "tcp_keepalive_intvl": 10, "tcp_keepalive_probes": 4, "tcp_retries2": 8}
@@ -38,7 +41,13 @@ def prepare_data(job: Job, node: NodeJob) -> None:
 def prepare_sql(job: Job, node: NodeJob) -> None:
     """The SQL node; its unit replaces the package's unit of the same name."""
     config = ndb_config(job.ndb, node.role, node.name)
+    text = render("initialise-mysql.sh.j2", directory=SQL_DIRECTORY, config=SQL_CONFIG, installing=INSTALLING)
+    write_file("write the script that initialises the SQL node", INITIALISE, text)
+    if is_new := host.get_fact(facts.IsMissing, path="/etc/systemd/system/mysql.service"):
+        server.shell(name="mark the SQL node as new", commands=[f"sh {INITIALISE} before-package"])
     install(job.ndb, SQL_PACKAGES)
+    if is_new:
+        server.shell(name="sync the new SQL node", commands=[f"sh {INITIALISE} after-package"])
     files.directory(
         name="create the SQL node's data directory", path="/var/lib/mysql", user="mysql", group="mysql", mode="750"
     )
@@ -48,7 +57,8 @@ def prepare_sql(job: Job, node: NodeJob) -> None:
             name=f"set sysctl {key}", key=key, value=value, persist=True, persist_file="/etc/sysctl.d/mysql.conf"
         )
     write_file("write the SQL node's configuration", SQL_CONFIG, config)
-    unit("mysql", render("mysql.service.j2", config=SQL_CONFIG, digest=digest(config), **common(job, node)))
+    values = {"config": SQL_CONFIG, "initialise": INITIALISE, **common(job, node)}
+    unit("mysql", render("mysql.service.j2", digest=digest(config), **values))
 
 
 def common(job: Job, node: NodeJob) -> dict[str, object]:

@@ -6,7 +6,7 @@ from pyinfra import host
 from pyinfra.operations import files, server, systemd
 
 from provisioning.nodes import facts
-from provisioning.nodes.common import add_source, install_packages, run_after, write_file
+from provisioning.nodes.common import add_source, install_packages, run_after, write_file, write_unit_file
 from provisioning.nodes.job import SITE_OWNER, Job, NfsJob, NodeJob
 from provisioning.nodes.texts import SQL_PACKAGES, render
 
@@ -14,6 +14,7 @@ from provisioning.nodes.texts import SQL_PACKAGES, render
 # 755: then WordPress cannot write its files there, and uploads fail.
 OWNER = SITE_OWNER
 GANESHA_CONFIG = "/etc/ganesha/ganesha.conf"
+GANESHA_DROP_IN, SYNC_FOLDERS = "/etc/systemd/system/nfs-ganesha.service.d/haproof.conf", "/etc/ganesha/sync-folders"
 GANESHA_REREAD = "/run/haproof-exports"  # touched after each reload of the exports
 
 
@@ -59,6 +60,11 @@ def ganesha(export: NfsJob) -> None:
     install_packages("install the NFS server", ["nfs-ganesha", "nfs-ganesha-vfs", "rpcbind"])
     text = render("ganesha.conf.j2", export=export, is_io_flusher=host.get_fact(facts.NewerThanDebian12))
     config = write_file("write exports of nfs-ganesha", GANESHA_CONFIG, text)
+    text = render("ganesha-sync-folders.sh.j2", directory=export.directory)
+    script = write_file("write the script that syncs exported folders", SYNC_FOLDERS, text)
+    server.shell(name="sync exported folders", commands=[f"sh {SYNC_FOLDERS}"], **run_after(script, interrupted=False))
+    text = f"[Service]\nExecStartPre=-/bin/sh {SYNC_FOLDERS}\n"
+    write_unit_file("sync exported folders at each start", GANESHA_DROP_IN, text, unit="nfs-ganesha")
     systemd.service(name="start rpcbind at boot", service="rpcbind", running=True, enabled=True)
     systemd.service(name="start nfs-ganesha at boot", service="nfs-ganesha", running=True, enabled=True)
     interrupted = host.get_fact(facts.StartedBefore, unit="nfs-ganesha", path=GANESHA_CONFIG, reread=GANESHA_REREAD)

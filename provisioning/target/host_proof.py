@@ -40,6 +40,11 @@ class HostProofs:
             file.write_text(f"$6${salt}${digest}")
         return file.read_text()
 
+    def renew_hash(self, machine: Machine) -> str:
+        """Replace the hash of a machine that has not proven its identity yet."""
+        self._file(machine).unlink()
+        return self.create_hash(machine)
+
     def is_pending(self, machine: Machine) -> bool:
         """Whether a new machine must still prove its identity."""
         return self._file(machine).exists()

@@ -86,7 +86,7 @@ class TargetRecorded:
         Builds read it from the others (`Survey.recorded`), which still have the former values if this is interrupted.
         """
         rows = [f"{key}\t{value}\n" for key, values in self._create_record().items() for value in values]
-        script = f"mkdir -p $(dirname {RECORD}) && cat > {RECORD}.new && mv {RECORD}.new {RECORD}"
+        script = f"mkdir -p $(dirname {RECORD}) && cat > {RECORD}.new && sync {RECORD}.new && mv {RECORD}.new {RECORD}"
         outdated = list(self._outdated())
         for has_data in (True, False):
             group = [machine for machine in outdated if (machine.role in DATA_ROLES) is has_data]

@@ -206,7 +206,7 @@ class FakeHost:
         names = ("daemon_reload", "directory", "file", "link", "packages", "put", "service", "shell", "sysctl", "user")
         operations = mock.Mock(**dict.fromkeys(names, self.operation))
         for module in (common, helm, keepalived, kubernetes, ndb, nfs, page_cache, speaker, tunnel):
-            for name in ("host", "systemd", "server", "files", "apt"):
+            for name in ("host", "systemd", "server", "files", "apt", "atomic"):
                 if hasattr(module, name):
                     monkeypatch.setattr(module, name, self if name == "host" else operations)
         prepare()

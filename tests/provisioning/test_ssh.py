@@ -26,6 +26,7 @@ from provisioning.action import ActionFailed
 from provisioning.actions.kubeadm import MARKER, ControlPlaneInitialised, Kubeadm, NodesJoined, kubeadm_script
 from provisioning.actions.preparation import NodesPrepared, armor_key, signing_key
 from provisioning.actions.sql_node import Database, DatabaseDeclared
+from provisioning.clients.durable import SYNC
 from provisioning.clients.kubernetes import with_files
 from provisioning.clients.ssh import HostKeyChanged, Shell, Unreachable
 from provisioning.edge.connector import Connector
@@ -304,8 +305,7 @@ def test_kubeadm_lock_is_not_writable_for_all_users() -> None:
 
 
 def test_files_of_kubeadm_are_on_disk_before_node_counts_as_finished() -> None:
-    """After a power cut, a VM may have empty files where the lab's containers lose nothing."""
-    assert f"&& sync && rm {MARKER}" in kubeadm_script("join")
+    assert f"&& {SYNC} && rm {MARKER}" in kubeadm_script("join")
 
 
 # Process lists

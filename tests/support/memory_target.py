@@ -46,6 +46,7 @@ from tests.support.leases import create_coordination
 # Actions for parts that this target does not have.
 OMITTED_ACTIONS = frozenset(
     {
+        "images repaired",
         "pod network",
         "strictARP",
         "kubelet settings",
@@ -1228,6 +1229,8 @@ def patch_builds(target: MemoryTarget) -> Iterator[None]:
         "provisioning.actions.machines.in_parallel": run_serially,
         "provisioning.actions.kubeadm.in_parallel": run_serially,
         "provisioning.target.survey.in_parallel": run_serially,
+        "provisioning.actions.preparation.in_parallel": run_serially,
+        "provisioning.actions.checkpoint.await_saved": lambda _: None,  # its database has no checkpoints
         "provisioning.actions.ndb.poll": poll_once,
         "provisioning.actions.site.read_mail_secrets": lambda _: {},
         "provisioning.actions.site.poll": poll_once,

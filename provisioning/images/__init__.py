@@ -1,0 +1,1 @@
+"""Keeps the container images of nodes whole through power cuts."""
