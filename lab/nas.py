@@ -7,12 +7,14 @@ import json
 import os
 import shutil
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 from common.poll import poll
 from lab.daemon import network
 from lab.daemon.cgroup import Cgroup
 from lab.daemon.child import Child
+from lab.guests import unsynced
 from lab.guests.disk import GuestDisk
 from lab.host_command import run
 from lab.paths import Paths
@@ -21,6 +23,7 @@ ADDRESS, BRIDGE, LINK = "172.31.0.5", "vmbr1", "nas"
 FOLDER = "nas"  # in the lab's state, and in its runtime directory
 POOL = "/mnt/tank"
 DISK_BYTES = 16 * 2**30
+MS_DIRSYNC = 128  # a real NAS confirms a new name when it is on disk; Ganesha alone does not
 CPU_UNITS = 400  # as the lab's file server has
 SITE_USER, SHARE_USER = 33, 1000
 CLIENTS = "172.31.0.21, 172.31.0.22, 172.31.0.23, 172.31.0.240"  # the workers and the file server of lab.toml
@@ -77,6 +80,7 @@ class Nas:
         self._roots = paths.guest_roots
         self._cgroup = Cgroup(paths.run.name).child(FOLDER)
         self._server: Child | None = None
+        self._writeback = ExitStack()
         self._network: int | None = None
         self._lock = threading.RLock()
 
@@ -98,7 +102,7 @@ class Nas:
             self.switch(on=True)
 
     def switch(self, on: bool) -> None:
-        """Start it, or cut its power. File handles stay valid."""
+        """Start it, or stop it without a loss. File handles stay valid."""
         with self._lock:
             if on and self.exists and not self._server:
                 self._start()
@@ -106,6 +110,22 @@ class Nas:
                 network.set_link(LINK, up=False)
                 self._server.stop(kill=self._cgroup.kill)
                 self._server = None
+                self._writeback.close()
+
+    def cut_power(self) -> None:
+        """Stop it, and drop what it has not synced. Its disk is then mounted again, which recovers the journal."""
+        with self._lock:
+            if not self._server:
+                return
+            disk = self._run / "disk"
+            network.set_link(LINK, up=False)
+            self._cgroup.begin_freeze()
+            try:
+                unsynced.drop_unsynced(disk, [self._disk])
+            finally:
+                self.switch(on=False)
+            self._disk.unmount(disk)
+            self._disk.mount(disk, DISK_BYTES, MS_DIRSYNC)
 
     def take_snapshot(self, name: str) -> None:
         """Copy its disk; its clients must be suspended."""
@@ -145,7 +165,7 @@ class Nas:
     def _start(self) -> None:
         settings, disk, config = json.loads(self._settings.read_text()), self._run / "disk", self._run / "ganesha.conf"
         if not disk.is_mount():
-            self._disk.mount(disk, DISK_BYTES)
+            self._disk.mount(disk, DISK_BYTES, MS_DIRSYNC)
         exports = VARIANTS[settings["variant"]]
         for name, (owner, _) in exports.items():
             os.chown(disk / name, owner, owner)
@@ -160,6 +180,7 @@ class Nas:
         boot = ("sh", "-c", BOOT, "-", settings["system"], str(disk), str(config), str(self._roots))
         self._server = Child("nas", ["sh", "-c", joined, "-", *enter, *alone, *boot], adopt=self._adopt)
         self._server.start()
+        self._writeback.enter_context(unsynced.writing_back(lambda: [disk]))
         poll("the NAS", lambda: ":2049 " in run(*enter, "ss", "-Hltn"), timeout_s=60, interval_s=0.1)
         network.set_link(LINK, up=True)
 

@@ -133,6 +133,10 @@ class Cgroup:
             time.sleep(THAWED_S)
         return self._set_frozen(frozen, last_s)
 
+    def begin_freeze(self) -> None:
+        """Let no process leave the kernel again. It does not wait for those that are in there, as for a sync."""
+        self._write_freezer_states("FROZEN", "1")
+
     def _set_frozen(self, frozen: bool, timeout_s: float) -> None:
         """One attempt; after DeadlineExceeded, no process is frozen."""
         if state := self.find("freezer.state"):

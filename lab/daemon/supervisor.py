@@ -322,14 +322,14 @@ class Supervisor:
         )
 
     def _end_guests(self, driver: GuestDriver) -> None:
-        """Shut all guests down in parallel; cut the power of those that exceed GUEST_SHUTDOWN_TIMEOUT_S."""
+        """Shut all guests down in parallel; sync and stop those that exceed GUEST_SHUTDOWN_TIMEOUT_S."""
 
         def end(vmid: int) -> None:
             try:
                 driver.shutdown(vmid, GUEST_SHUTDOWN_TIMEOUT_S)
             except DriverError as error:
-                self._log.info("cutting the power", guest=vmid, cause=str(error))
-                driver.stop(vmid)
+                self._log.info("stopping it at once", guest=vmid, cause=str(error))
+                driver.stop_without_loss(vmid)
 
         guests = driver.running()
         with ThreadPoolExecutor(max_workers=max(1, len(guests))) as pool:

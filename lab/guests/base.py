@@ -66,7 +66,7 @@ class BaseDriver(ABC):
 
     @abstractmethod
     def _kill(self, guest: RunningGuest) -> None:
-        """Kill all processes of a guest; raises OSError or DeadlineExceeded."""
+        """Kill all processes of a guest, and drop what it has not synced; raises OSError or DeadlineExceeded."""
 
     @abstractmethod
     def _request_shutdown(self, guest: RunningGuest) -> None:
@@ -114,6 +114,12 @@ class BaseDriver(ABC):
 
         with driver_errors(vmid, "shutdown"):
             poll("power-off", power_off, timeout_s=timeout_s, interval_s=0)
+
+    def sync_disks(self, vmid: int) -> None:
+        """Write what a container has not synced, as the rest of its shutdown would."""
+        with self._lock(vmid), driver_errors(vmid, "sync of its disks"):
+            if self.status(vmid).state != "stopped":
+                self._sync_disks(vmid)
 
     def freeze(self, vmid: int) -> None:
         """Freeze a container's processes, or pause a virtual machine's processors."""

@@ -62,6 +62,8 @@ def render_setup_script(spec: GuestSpec, first_boot: bool, ca_certificate: str =
         "set -eu",
         f"echo {name} > /etc/hostname",
         "mkdir -p /etc/network /etc/sudoers.d",
+        # The image is built without dpkg's syncs, for speed. A machine has them, as Debian's image does.
+        "grep -rlx force-unsafe-io /etc/dpkg/dpkg.cfg.d | xargs -r sed -i /^force-unsafe-io$/d",
         f"printf %s {shlex.quote(render_interfaces(spec.nics))} > /etc/network/interfaces",
     ]
     lines += [

@@ -77,8 +77,11 @@ def render_script(spec: GuestSpec, first_boot: bool) -> list[str]:
             f"ln -sf ../{name} /etc/systemd/system/{link}",
         ]
     lines += [f"printf %s {shlex.quote(text)} > {path}" for path, text in files.items()]
-    # A disk without an instance id comes from an older version of the lab; it keeps its host keys.
-    is_new_instance = "true" if first_boot else f'[ -e {id_file} ] && [ "$(cat {id_file})" != {instance_id} ]'
+    # A power cut may have undone the first boot. If it has only emptied its files, they stay empty: cloud-init notes
+    # what it has done by the names of files. A disk with host keys and no id comes from an older version of the lab.
+    is_undone = "[ ! -e /etc/ssh/ssh_host_ed25519_key ]"
+    has_other_id = f'[ -s {id_file} ] && [ "$(cat {id_file})" != {instance_id} ]'
+    is_new_instance = "true" if first_boot else f"{is_undone} || {{ {has_other_id}; }}"
     return [
         *lines,
         "chmod 755 /usr/bin/cloud-init",
@@ -87,5 +90,5 @@ def render_script(spec: GuestSpec, first_boot: bool) -> list[str]:
         "  if [ -x /usr/bin/ssh-keygen ]; then ssh-keygen -A; fi",
         f"  echo {UPGRADE_S if spec.upgrade else NO_UPGRADE_S} > /var/lib/cloud/new",
         "fi",
-        f"echo {instance_id} > {id_file}",
+        f"grep -qsx {instance_id} {id_file} || echo {instance_id} > {id_file}",
     ]

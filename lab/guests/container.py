@@ -5,14 +5,14 @@ import os
 import shlex
 import shutil
 import subprocess
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from ipaddress import IPv4Interface
 from pathlib import Path
 
 from common.poll import DeadlineExceeded, NotYet, poll
 from lab.daemon import namespace, network
 from lab.daemon.cgroup import list_hierarchies
-from lab.guests import agent_port
+from lab.guests import agent_port, unsynced
 from lab.guests.base import BaseDriver, RunningGuest, driver_errors
 from lab.guests.boot import POWEROFF_SIGNAL, host_interface_name, render_lxc_config, render_setup_script
 from lab.guests.disk import sync_mounted
@@ -56,6 +56,7 @@ class LxcDriver(BaseDriver):
                 cleanup.callback(folder.root_disk.unmount, root)
                 self._set_up(spec, folder, root)
                 process = self._launch(spec, folder, root, cleanup)
+                cleanup.enter_context(unsynced.writing_back(lambda: self._list_settled_mounts(vmid)))
                 guest = RunningGuest(spec, process, cleanup.pop_all())
             self._watch(guest)
             try:
@@ -126,10 +127,18 @@ class LxcDriver(BaseDriver):
     # -- internals
 
     def _kill(self, guest: RunningGuest) -> None:
+        """Freeze first: no process may notice that one disk is gone, and write to another."""
         vmid = guest.spec.vmid
-        self._run_lxc_tool("lxc-stop", vmid, "--kill")
-        # lxc-stop can miss a guest whose command socket is gone, or that forks while it is killed.
-        self._cgroup.child(str(vmid)).kill()
+        cgroup, folder = self._cgroup.child(str(vmid)), GuestFolder(self._guests / str(vmid))
+        cgroup.begin_freeze()
+        try:
+            for mount_point in self._list_mounts(vmid):
+                with suppress(FileNotFoundError, ProcessLookupError):  # the guest has just stopped by itself
+                    unsynced.drop_unsynced(mount_point, [folder.root_disk, *folder.data_disks.values()])
+        finally:
+            self._run_lxc_tool("lxc-stop", vmid, "--kill")
+            # lxc-stop can miss a guest whose command socket is gone, or that forks while it is killed.
+            cgroup.kill()
 
     def _request_shutdown(self, guest: RunningGuest) -> None:
         if pid := self._find_pid(guest):
@@ -154,17 +163,22 @@ class LxcDriver(BaseDriver):
         return int(children[0]) if children else None
 
     def _sync_disks(self, vmid: int) -> None:
-        for mount_point in (self._root(vmid), *self._mounted_data_disks(vmid)):
+        for mount_point in self._list_mounts(vmid):
             sync_mounted(mount_point)
 
-    def _mounted_data_disks(self, vmid: int) -> list[Path]:
-        """Where the guest has mounted its data disks, one directory each, as paths that this process can open."""
-        guest = self._require_running(vmid, "list of its mounts")
-        pid = self._find_pid(guest)
-        if not guest.spec.data_disks or pid is None:
-            return []
-        directories = find_disk_mounts(Path(f"/proc/{pid}/mountinfo").read_text())
-        return [Path(f"/proc/{pid}/root{directory}") for directory in directories if directory != "/"]
+    def _list_mounts(self, vmid: int) -> list[Path]:
+        """Where the guest's disks are mounted, one directory each, as paths that this process can open."""
+        guest = self._running.get(vmid)
+        pid = self._find_pid(guest) if guest and guest.spec.data_disks else None
+        try:
+            directories = find_disk_mounts(Path(f"/proc/{pid}/mountinfo").read_text()) if pid else []
+        except OSError:  # init has exited
+            directories = []
+        return [self._root(vmid), *(Path(f"/proc/{pid}/root{one}") for one in directories if one != "/")]
+
+    def _list_settled_mounts(self, vmid: int) -> list[Path]:
+        """Without those in the guest's /run, which last a moment: a disk cannot be unmounted while it is synced."""
+        return [path for path in self._list_mounts(vmid) if not path.match("/proc/*/root/run/*")]
 
     def _root(self, vmid: int) -> Path:
         """The mount point of the guest's root disk."""

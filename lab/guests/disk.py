@@ -57,14 +57,14 @@ class GuestDisk:
         if self.image.stat().st_size < size_bytes:
             os.truncate(self.image, size_bytes)
 
-    def mount(self, root: Path, size_bytes: int) -> None:
+    def mount(self, root: Path, size_bytes: int, flags: int = 0) -> None:
         """Grow the disk to `size_bytes`, if it is smaller, and mount it; raises OSError and DeadlineExceeded."""
         root.mkdir(parents=True, exist_ok=True)
         self._wait_for_release()
         self._grow_file_system(size_bytes)
         device = loop.attach(self.image)
         try:
-            namespace.mount(str(device), root, "ext4", options=MOUNT_OPTIONS)
+            namespace.mount(str(device), root, "ext4", flags=flags, options=MOUNT_OPTIONS)
         finally:
             loop.release(device)  # takes effect when the disk is unmounted
 

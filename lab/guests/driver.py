@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
@@ -96,6 +97,13 @@ class GuestDriver:
     def restore_disks(self, vmid: int, archive: Path) -> None:
         """Extract the disks; the new guest is of the same kind as the saved one."""
         self._containers.restore_disks(vmid, archive)
+
+    def stop_without_loss(self, vmid: int) -> None:
+        """Stop a guest for which a real host would have waited longer; a container keeps what it has written."""
+        driver = self._containers if vmid in self._containers.running() else self._virtual_machines
+        with suppress(DriverError):  # it has just stopped by itself
+            driver.sync_disks(vmid)
+        driver.stop(vmid)
 
     def running(self) -> tuple[int, ...]:
         """List the running guests, including suspended ones."""

@@ -49,10 +49,12 @@ def switch_power(cluster: Cluster, name: str, on: bool) -> str:
 
 def switch_nas(cluster: Cluster, on: bool, nas: Nas | None = None) -> str:
     """Take the NAS away with its disks and its exports, or bring it back; returns what to tell the person."""
-    if nas and nas.exists:
-        nas.switch(on)
-    else:
+    if not (nas and nas.exists):
         _check_cluster(cluster)
+    elif on:
+        nas.switch(on=True)
+    else:
+        nas.cut_power()
     cluster.switch_nas(on)
     return f"the NAS is {'on' if on else 'off'}"
 

@@ -113,7 +113,7 @@ class Driver(Protocol):
         """Boot the guest; returns when a container's init or a virtual machine's processors run."""
 
     def stop(self, vmid: int) -> None:
-        """Cut the power: disconnect all NICs, then kill. Does nothing to a stopped guest."""
+        """Cut the power: disconnect all NICs, drop unsynced writes, and kill. Does nothing to a stopped guest."""
 
     def shutdown(self, vmid: int, timeout_s: float) -> None:
         """Ask the guest to power off; raises if it is still running after `timeout_s`."""

@@ -2,6 +2,7 @@
 
 import multiprocessing
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -26,7 +27,7 @@ from lab.mirror import content
 from lab.paths import Paths
 from lab.pve.driver import DataDisk, DriverError, GuestSpec, GuestStatus, Nic
 from provisioning.actions.machines import is_responding
-from provisioning.nodes import texts
+from provisioning.nodes import facts, installations, texts
 from provisioning.nodes.texts import DISK_DEVICE
 
 pytestmark = [pytest.mark.lab, pytest.mark.emulation]
@@ -139,6 +140,7 @@ class IsolatedGuests:
         if self.status(vmid).state == "stopped":
             self.call_driver("start", replace(create_spec(vmid), **changes))
             self.wait_for_ssh(vmid)
+            self.run(vmid, "sync -f /")  # as a build does: a power cut would empty the host keys
 
 
 def create_guests(paths: Paths) -> IsolatedGuests:
@@ -190,6 +192,7 @@ def test_cloud_init_writes_hosts_at_every_boot_and_locks_apt_at_the_first(guests
     keys = guests.run(103, "cat /etc/ssh/ssh_host_ed25519_key.pub")
 
     def restart(**changes: Any) -> tuple[str, str]:
+        guests.run(103, "sync -f /")
         guests.call_driver("stop", 103)
         guests.ensure_running(103, **changes)
         return guests.run(103, "cat /etc/hosts"), guests.run(103, "cat /etc/ssh/ssh_host_ed25519_key.pub")
@@ -339,7 +342,7 @@ def test_files_survive_a_restart_and_are_restored_by_a_rollback(guests: Isolated
     guests.run(102, "echo one > /srv/file; echo one > /mnt/file; rm /etc/issue; rm -r /etc/skel; mkdir /etc/skel")
     guests.call_driver("snapshot", 102, "s1")
     guests.run(102, "echo two > /srv/file; echo two > /mnt/file; touch /etc/issue")
-    guests.call_driver("stop", 102)
+    guests.call_driver("shutdown", 102, 30.0)
     guests.ensure_running(102)
     assert guests.run(102, "cat /srv/file /mnt/file").split() == ["two", "two"]
     with pytest.raises(DriverError, match="running"):
@@ -381,7 +384,7 @@ def test_disk_has_the_configured_size_and_does_not_fill_the_disks_of_others(gues
     guests.call_driver("stop", 102)
     guests.ensure_running(102, disk_bytes=3 * GIB)
     assert int(guests.run(102, "df -B1 --output=size / | tail -n 1")) > 2.8 * GIB
-    guests.call_driver("stop", 102)
+    guests.call_driver("shutdown", 102, 30.0)
     assert find_file_system_errors(disk) == ""
 
 
@@ -395,7 +398,7 @@ def test_snapshot_during_writes_has_a_consistent_file_system(guests: IsolatedGue
     guests.call_driver("delete_snapshot", 102, "busy")
     guests.ensure_running(102)
     assert guests.run(102, "cat /srv/b")
-    guests.call_driver("stop", 102)
+    guests.call_driver("shutdown", 102, 30.0)
     assert find_file_system_errors(GuestFolder(guests.paths.state / "guests" / "102").root_disk) == ""
 
 
@@ -410,16 +413,67 @@ def test_guest_formats_data_disks_and_they_survive_a_power_cut(guests: IsolatedG
     assert guests.run(102, "findmnt -n -r -o FSTYPE,FSROOT,TARGET -T /var/log").split() == ["ext4", "/", "/var/log"]
     guests.run(102, "echo one > /var/log/file; sync /var/log/file")
     guests.call_driver("snapshot", 102, "data")
-    guests.run(102, "echo two > /var/log/file; sync /var/log/file")
+    guests.run(102, "echo two > /var/log/file; sync /var/log/file; echo lost | tee /var/log/unsynced /srv/unsynced")
     guests.call_driver("stop", 102)
     start_guest()
     assert guests.run(102, "sh /srv/mount-disks > /dev/null 2>&1; cat /var/log/file") == "two\n"
+    assert guests.run(102, "cat /var/log/unsynced /srv/unsynced || true") == ""
     guests.call_driver("stop", 102)
     guests.call_driver("rollback", 102, "data")
     guests.call_driver("delete_snapshot", 102, "data")
     start_guest()
     assert guests.run(102, "sh /srv/mount-disks > /dev/null 2>&1; cat /var/log/file") == "one\n"
     guests.call_driver("stop", 102)
+
+
+def test_guest_that_is_stopped_with_the_lab_loses_nothing(guests: IsolatedGuests) -> None:
+    guests.ensure_running(101)
+    guests.run(101, "echo kept > /srv/kept")
+    guests.call_driver("sync_disks", 101)
+    guests.call_driver("stop", 101)
+    guests.ensure_running(101)
+    assert guests.run(101, "cat /srv/kept; grep -r unsafe-io /etc/dpkg/dpkg.cfg.d || true") == "kept\n"
+
+
+# A source on the guest itself, with `slow`, which depends on `quick`. Each has a script that generates a file.
+OFFER_PACKAGES = r"""
+    set -e; rm -rf /etc/apt/sources.list.d/* /srv/offer; mkdir -p /srv/offer; cd /srv/offer
+    for name in quick slow; do
+        mkdir -p $name/DEBIAN
+        printf 'Package: %s\nVersion: 1\nArchitecture: all\nMaintainer: none\nDescription: test\n' $name \
+            > $name/DEBIAN/control
+        printf '#!/bin/sh\necho whole > /srv/%s\n' $name > $name/DEBIAN/postinst; chmod 755 $name/DEBIAN/postinst
+    done
+    echo 'Depends: quick' >> slow/DEBIAN/control
+    echo 'while test -e /run/stall; do sleep 1; done' >> slow/DEBIAN/postinst
+    for name in quick slow; do
+        dpkg-deb --build $name $name.deb; cat $name/DEBIAN/control >> Packages
+        printf 'Filename: ./%s.deb\nSize: %s\nSHA256: %s\n\n' $name $(stat -c %s $name.deb) \
+            $(sha256sum < $name.deb | cut -d ' ' -f 1) >> Packages
+    done
+    echo 'deb [trusted=yes] copy:/srv/offer ./' > /etc/apt/sources.list
+"""
+
+
+def test_installation_that_a_power_cut_interrupts_is_finished(guests: IsolatedGuests) -> None:
+    """Uses the hooks and the script of a build. dpkg has recorded `quick` as installed, and its file is lost."""
+    guests.ensure_running(104, upgrade=False)
+    for path, text in installations.render_files().items():
+        guests.run(104, f"printf %s {shlex.quote(text)} > {path}")
+    guests.run(104, f"cloud-init status --wait; {OFFER_PACKAGES} apt-get update; touch /run/stall")
+    assert guests.run(104, facts.HalfInstalled.command) == ""
+    guests.run(104, "apt-get --yes install slow > /dev/null 2>&1 &")
+    poll("the script of slow", lambda: bool(guests.run(104, "cat /srv/slow || true")), timeout_s=60, interval_s=0.1)
+    guests.call_driver("stop", 104)
+    guests.ensure_running(104, upgrade=False)
+    assert guests.run(104, "dpkg-query --show --showformat '${db:Status-Status}' quick") == "installed"
+    guests.run(104, ": > /srv/quick; apt-mark hold quick")  # in case the disk was synced just then
+    assert "packages." in guests.run(104, facts.HalfInstalled.command)
+    guests.run(104, installations.render_repair())
+    assert guests.run(104, f"cat /srv/quick /srv/slow; {facts.HalfInstalled.command}") == "whole\nwhole\n"
+    assert guests.run(104, facts.HeldPackages.command) == "quick\n"
+    guests.call_driver("stop", 104)
+    guests.call_driver("delete_disk", 104)
 
 
 def test_guest_cannot_exceed_its_memory(guests: IsolatedGuests) -> None:

@@ -51,7 +51,7 @@ MASKED_UNITS = (
     "systemd-udevd-kernel.socket",
     "systemd-udev-trigger.service",
 )
-# The lab's disks need not survive a power cut of this computer, so dpkg does not sync.
+# dpkg does not sync while the image is built; `lab.guests.boot` removes that option from machines.
 DPKG_OPTIONS = ("force-unsafe-io", "path-exclude=/usr/share/man/*", "path-exclude=/usr/share/locale/*")
 FILES = {
     "etc/apt/apt.conf.d/90haproof": (
