@@ -24,6 +24,7 @@ HOSTS = ("*/hosts.py", "*/proxmox_ha.py", "lab/pve/*", "environments/cluster.tom
 EXISTING = ("existing/*", "chaos/existing/*", "*/own_site.py", "environments/site.py")
 SCENARIOS = ("features/*", "steps/*")
 WORDPRESS = ("provisioning/php/*", "*/sql_node.py", "*/ndb.py", "lab/mirror/recipes/mysql.py")
+UNSYNCED = ("lab/guests/unsynced.py", "lab/guests/container.py")
 # What a part tests beyond `make test`. The files that its steps name count too. A part without a row tests everything.
 SUBJECTS = {
     "incidents": ("diagnosis/*", "chaos/state.py", "chaos/status.py", "haproof/report.py", "*/package_keys.py"),
@@ -56,6 +57,9 @@ SUBJECTS = {
     ),
     "takeover": (*BUILD, "provisioning/target/*", "common/formats.py"),
     "interruptions": (*BUILD, "provisioning/target/*", "provisioning/action.py"),
+    "build-power-cuts": (*BUILD, *UNSYNCED, "provisioning/target/*", "*/durable.py", "provisioning/images/*"),
+    "power-cuts": (*WORDPRESS, *UNSYNCED, "provisioning/nodes/*"),
+    "shop-power-cuts": (*WORDPRESS, *UNSYNCED),
     "repairs": (*BUILD, *FAULTS),
     "pipeline": ("haproof/compare/*", "certificate/history/*", "chaos/baseline.py", *FAULTS),
     "ci-jobs": ("nightly/*", "chaos/affected.py", "tests/support/ci_jobs.py"),

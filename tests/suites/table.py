@@ -42,6 +42,7 @@ ON_CACHED = "--env cached --chaos cached"
 BUILD_CACHED = Step("python -m haproof build --env cached")
 INTERRUPTIONS = Step("pytest -x tests/target/test_interruptions.py")
 REPAIRS = Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py")
+POWER_CUTS = "tests/target/test_power_cuts_under_load.py"
 QUIET = "python -m tests.sabotage.quiet --chaos lab"
 SPLITS = ("sql-one-way-partition", "worker-packet-loss", "hypervisor-partition")
 WITH_PLUGINS = {"HAPROOF_PLUGINS": "{PLUGINS}"}
@@ -233,6 +234,31 @@ _PARTS = (
     ),
     Part("faults", 185, "interruptions and repairs, on one lab", (INTERRUPTIONS, REPAIRS), before=(DELETE,)),
     Part("interruptions", 120, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
+    Part(
+        "build-power-cuts",
+        35,
+        "cut all power during a build and an update",
+        (Step("pytest -x tests/target/test_power_cuts_of_builds.py"),),
+        before=(DELETE,),
+    ),
+    Part(
+        "power-cuts",
+        55,
+        "cut all power 20 times while the site is in use",
+        (Step(f"pytest {POWER_CUTS} -k post_update_or_upload"),),
+        before=(Step("python -m haproof build"),),
+        exports={"HAPROOF_SEED": "{SEED}"},
+    ),
+    Part(
+        "shop-power-cuts",
+        25,
+        "the same 5 times, with a shop of PLUGINS=FOLDER",
+        (Step(f"pytest {POWER_CUTS} -k no_order_is_lost"),),
+        before=(Step("python -m haproof build"),),
+        after=(DELETE,),
+        exports=WITH_PLUGINS | {"HAPROOF_SEED": "{SEED}"},
+        needs="PLUGINS",
+    ),
     Part("repairs", 70, "repair a broken site, and heal killed drills", (REPAIRS,)),
     Part(
         "pipeline",
@@ -355,6 +381,7 @@ SUITES = {
     "false-alarms": ("quiet-calm",),
     "busy-false-alarms": ("quiet-busy",),
     "builds": ("interruptions",),
+    "power": ("build-power-cuts", "power-cuts", "shop-power-cuts"),
     "changes": ("edits",),
     "comparisons": ("pipeline", "ci-jobs"),
     "healing": ("repairs",),
