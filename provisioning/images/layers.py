@@ -34,30 +34,30 @@ def read_table(*command: str) -> list[list[str]]:
     return [line.split() for line in run(*CTR, *command).splitlines()[1:]]
 
 
+def remove_views(*names: str) -> None:
+    """A view keeps its image from being deleted. containerd may collect it first, or the next run removes it."""
+    for name in names:
+        subprocess.run([*CTR, "snapshots", "rm", name], stderr=subprocess.DEVNULL, check=False)
+
+
 def find_folders(parents: dict[str, str]) -> dict[str, Path]:
     """The folder of each layer. Only the mounts of a temporary view name them."""
-    folders, views = {}, []
-    try:
-        for top in parents.keys() - set(parents.values()):
-            view = f"{VIEW}{os.getpid()}-{top}"
-            (mount,) = json.loads(run(*CTR, "snapshots", "view", "--mounts", view, top))
-            views.append(view)
-            lower = (option.partition("=")[2] for option in mount["Options"] if option.startswith("lowerdir="))
-            layer = top
-            for folder in next(lower, mount["Source"]).split(":"):
-                folders[layer], layer = Path(folder), parents[layer]
-    finally:
-        if views:
-            run(*CTR, "snapshots", "rm", *views)
+    folders = {}
+    for top in parents.keys() - set(parents.values()):
+        layer, view = top, f"{VIEW}{os.getpid()}-{top}"
+        (mount,) = json.loads(run(*CTR, "snapshots", "view", "--mounts", view, top))
+        remove_views(view)
+        lower = (option.partition("=")[2] for option in mount["Options"] if option.startswith("lowerdir="))
+        for folder in next(lower, mount["Source"]).split(":"):
+            folders[layer], layer = Path(folder), parents[layer]
     return folders
 
 
 def list_suspects() -> dict[tuple[str, str], Path]:
     """The folders that are smaller than containerd has recorded, by layer and parent."""
     rows = read_table("snapshots", "ls")
-    # A view keeps its image from being deleted.
-    if left := [row[0] for row in rows if row[0].startswith(VIEW) and not Path("/proc", row[0].split("-")[2]).exists()]:
-        run(*CTR, "snapshots", "rm", *left)
+    views = (row[0] for row in rows if row[0].startswith(VIEW))
+    remove_views(*(view for view in views if not Path("/proc", view.split("-")[2]).exists()))
     parents = {row[0]: "".join(row[1:-1]) for row in rows if row[-1] == "Committed"}
     if not parents:
         return {}
