@@ -3,11 +3,13 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from common.poll import NotYet
 from provisioning.action import Action, ActionFailed
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.sql_node import Database
+from provisioning.durability.clock import is_saved
 
 TIMEOUT_S = 120
 READ = (
@@ -17,47 +19,42 @@ READ = (
 
 
 @dataclass(frozen=True)
-class Checkpoints:
-    """What an SQL node knows: the global checkpoint of its last commit, and the newest one that has begun.
+class Epochs:
+    """What an SQL node knows: the epoch of its last commit, and the newest one.
 
-    `connections` rises when the whole cluster restarts, after which NDB uses the numbers of lost checkpoints again.
+    `connections` rises when the whole cluster restarts, after which NDB uses the numbers of lost epochs again.
     """
 
     committed: int
-    begun: int
+    newest: int
     connections: int
 
 
-def read_checkpoints(node: Database) -> Checkpoints:
+def read_epochs(node: Database) -> Epochs:
     """Raises ActionFailed."""
     output = "\n".join("=".join(row) for row in node.query(READ))
     values = {name: int(value) for name, value in re.findall(r"(\w+)=(\d+)\b", output)}
     try:
-        # The upper half of an epoch is the number of its checkpoint.
-        committed, begun = values["Ndb_last_commit_epoch_server"] >> 32, values["latest_epoch"] >> 32
-        return Checkpoints(committed, begun, values["Ndb_connect_count"])
+        return Epochs(values["Ndb_last_commit_epoch_server"], values["latest_epoch"], values["Ndb_connect_count"])
     except KeyError as error:
         raise ActionFailed(f"the SQL node does not report {error}", machine=node.machine.name) from error
 
 
+def require_saved(node: Database, first: Epochs) -> None:
+    """Raises NotYet until the commit that was the last one at `first` is on disk, and ActionFailed if it is lost."""
+    now = read_epochs(node)
+    if now.connections != first.connections:
+        raise ActionFailed("the database has restarted, and may have lost this change", machine=node.machine.name)
+    if not is_saved(first.committed, now.newest):
+        raise NotYet("NDB has not saved its checkpoint")
+
+
 def await_saved(database: Database) -> None:
-    """Wait until all that was committed through any SQL node is on the data nodes' disks; raises ActionFailed.
-
-    NDB begins the checkpoint n + 2 only after it has saved the checkpoint n (`Dbdih::startGcpLab`).
-    """
-    for node, first in [(node, read_checkpoints(node)) for node in database.nodes]:
-
-        def require_saved(node: Database = node, first: Checkpoints = first) -> None:
-            now = read_checkpoints(node)
-            if now.connections != first.connections:
-                raise ActionFailed(
-                    "the database has restarted, and may have lost this change", machine=node.machine.name
-                )
-            if now.begun < first.committed + 2:
-                raise NotYet(f"NDB has not saved its checkpoint {first.committed}")
-
-        if first.begun < first.committed + 2:
-            retry_until_done("the database's changes on disk", require_saved, TIMEOUT_S, machine=node.machine.name)
+    """Wait until all that was committed through any SQL node is on the data nodes' disks; raises ActionFailed."""
+    for node, first in [(node, read_epochs(node)) for node in database.nodes]:
+        if not is_saved(first.committed, first.newest):
+            attempt = partial(require_saved, node, first)
+            retry_until_done("the database's changes on disk", attempt, TIMEOUT_S, machine=node.machine.name)
 
 
 @dataclass(frozen=True)

@@ -89,8 +89,8 @@ class Database:
         """The declared privileges of the site's account, as SHOW GRANTS prints them but without backticks."""
         account = f"{self.site.database_user}@{self.site.database_clients}"
         schema = quote_schema(self.site.database).replace("`", "")
-        own = (f"GRANT USAGE ON *.* TO {account}", f"GRANT ALL PRIVILEGES ON {schema}.* TO {account}")
-        own = (*own, f"{GRANT_CLOCK.replace('`', '')} TO {account}")
+        granted = ("GRANT USAGE ON *.*", f"GRANT ALL PRIVILEGES ON {schema}.*", GRANT_CLOCK.replace("`", ""))
+        own = tuple(f"{grant} TO {account}" for grant in granted)
         # Accounts are in each server's own tables; with this privilege, the data nodes keep one for all SQL nodes.
         return (*own, f"GRANT {SHARED} ON *.* TO {account}") if len(self.nodes) > 1 else own
 

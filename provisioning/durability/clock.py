@@ -1,8 +1,4 @@
-"""Waits until NDB has a commit on disk, by the same rule as `provisioning/php/saving-clock.php`.
-
-What was committed in the global checkpoint n is on disk as soon as any commit gets the index n + 2, unless the cluster
-has restarted in between: NDB starts a checkpoint only after it has saved the last but one (`Dbdih::startGcpLab`).
-"""
+"""Waits until NDB has a commit on disk, by the same rule as `provisioning/php/saving-clock.php`."""
 
 import secrets
 from collections.abc import Callable
@@ -16,6 +12,15 @@ from provisioning.durability.table import CLOCK
 SLOTS = 256  # rows, so that writers seldom wait for each other's locks
 POLL_S = 0.04
 READ_EPOCH = "SHOW SESSION STATUS LIKE 'Ndb_last_commit_epoch_session'"
+
+
+def is_saved(committed_epoch: int, later_epoch: int) -> bool:
+    """Whether a later epoch proves that a commit is on disk, provided that the cluster has not restarted in between.
+
+    The upper half of an epoch is the index of its global checkpoint. NDB starts a checkpoint only after it has saved
+    the last but one (`Dbdih::startGcpLab`).
+    """
+    return later_epoch >> 32 >= (committed_epoch >> 32) + 2
 
 
 class Clock:
@@ -45,7 +50,7 @@ class Clock:
 
         Connects again after errors. The last attempt can exceed `timeout_s` by the timeouts of the connection.
         """
-        indexes: list[int] = []
+        epochs: list[int] = []
 
         def read_outcome() -> str:
             try:
@@ -53,10 +58,10 @@ class Clock:
                     f"UPDATE {CLOCK} SET tick = tick + 1 WHERE slot = {self._slot} AND life = {life}"
                 ).rowcount:
                     return "restarted"
-                indexes.extend(int(epoch) >> 32 for _, epoch in self._run(READ_EPOCH).fetchall() if int(epoch))
+                epochs.extend(int(epoch) for _, epoch in self._run(READ_EPOCH).fetchall() if int(epoch))
             except pymysql.err.Error as error:
                 raise NotYet(str(error)) from error
-            if not indexes or indexes[-1] < indexes[0] + 2:
+            if not epochs or not is_saved(epochs[0], epochs[-1]):
                 raise NotYet("the checkpoint is not on disk")
             return "saved"
 
