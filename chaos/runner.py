@@ -266,9 +266,7 @@ class DrillEngine(ABC, Generic[Data]):
         probe_plan = self._plan_probes(roles, targets if self.drill.rounds else list_targets(with_files))
         context = BudgetContext(timers, roles, targets, self.drill.hold_s)
         budgets = self.drill.budgets(context) if self.drill.rounds else {}
-        write_plan = self._plan_writes(drill_data, budgets.get("write/upload", NO_OUTAGE).total_s)
-        if write_plan and self._stops_database(rounds):
-            write_plan = write_plan.model_copy(update={"awaits_disk": True})
+        write_plan = self._plan_writes(drill_data, budgets.get("write/upload", NO_OUTAGE).total_s, rounds)
         writers = write_plan.writers if write_plan else ()
         intervals_s = {probe.service: probe.interval_s for probe in probe_plan.probes} | {
             f"write/{writer.kind}": writer.interval_s for writer in writers
@@ -367,16 +365,14 @@ class DrillEngine(ABC, Generic[Data]):
         """For faults that hit `targets`."""
 
     @abstractmethod
-    def _plan_writes(self, drill_data: Data, uploads_wait_s: float) -> WritePlan | None:
+    def _plan_writes(
+        self, drill_data: Data, uploads_wait_s: float, rounds: Sequence[Sequence[PlannedFault]]
+    ) -> WritePlan | None:
         """None if nothing may be written."""
 
     @abstractmethod
     def _list_events(self, selector: str) -> Events:
         """The events of Kubernetes that match this field selector."""
-
-    def _stops_database(self, rounds: Sequence[Sequence[PlannedFault]]) -> bool:
-        """Whether NDB may have to restart from its disks."""
-        return False
 
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
         """States that are recorded before the first fault, by their subjects."""
@@ -682,15 +678,15 @@ class DrillRun(DrillEngine[DrillData]):
         self._rates = choose_rates(self.session)
         return plan_probes(self._target, roles, targets, self._rates)
 
-    def _plan_writes(self, drill_data: DrillData, uploads_wait_s: float) -> WritePlan | None:
+    def _plan_writes(
+        self, drill_data: DrillData, uploads_wait_s: float, rounds: Sequence[Sequence[PlannedFault]]
+    ) -> WritePlan | None:
         plan = plan_writes(self.session.environment, drill_data, uploads_wait_s, self._rates)
-        plan = plan.with_route(create_private_route(self.session.shell))
+        awaits_disk = any(stops_database(self.session.environment, faults) for faults in rounds)
+        plan = plan.with_route(create_private_route(self.session.shell)).model_copy(update={"awaits_disk": awaits_disk})
         if not self.drill.splits:
             return plan
         return plan.model_copy(update={"at_sql_nodes": plan_writes_at_sql_nodes(self.session.environment, drill_data)})
-
-    def _stops_database(self, rounds: Sequence[Sequence[PlannedFault]]) -> bool:
-        return any(stops_database(self.session.environment, faults) for faults in rounds)
 
     def _read_owners(self) -> Mapping[str, str]:
         return self._target.owners() if self.drill.splits else {}

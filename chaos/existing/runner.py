@@ -219,7 +219,9 @@ class SiteDrillRun(DrillEngine[SiteData]):
             self.say(f"{url} is not watched: it fails before the fault, or a cache answers for it")
         return ProbePlan(probes=(*self._probes.probes, *filter(None, watched.values())))
 
-    def _plan_writes(self, drill_data: WrittenData, uploads_wait_s: float) -> WritePlan | None:
+    def _plan_writes(
+        self, drill_data: WrittenData, uploads_wait_s: float, rounds: Sequence[Sequence[PlannedFault]]
+    ) -> WritePlan | None:
         return self._writes
 
     def _read_promised_limits(self, services: Collection[str]) -> Mapping[str, float]:
