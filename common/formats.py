@@ -5,7 +5,7 @@ from typing import Any
 from pydantic import BaseModel, model_validator
 
 # Raise it when a release writes something that the one before would misread.
-FORMAT = 5
+FORMAT = 6
 
 
 def explain_newer(version: object) -> str:

@@ -20,8 +20,10 @@ WARNING = "Warning: This certificate follows earlier rules, which could certify 
     ("name", "summary"),
     [
         ("certificate-1", "2 of 2 promises tested, 1 failed by design: P1"),
-        ("certificate-2", "2 of 3 promises tested, 1 failed by design: P1, 1 not tested: M1"),
-        ("certificate-3", "2 of 3 promises tested, 1 failed by design: P1, 1 not tested: M1"),
+        *(
+            (f"certificate-{n}", "2 of 3 promises tested, 1 failed by design: P1, 1 not tested: M1")
+            for n in (2, 3, 4, 5)
+        ),
     ],
 )
 def test_stored_certificate_verifies_and_keeps_its_verdict_with_a_warning(name, summary):
@@ -68,10 +70,3 @@ def test_certificate_with_later_rules_is_refused(tmp_path):
     (folder / FILE).write_text(json.dumps(json.loads((folder / FILE).read_text()) | {"rules": max(Rules) + 1}))
     with pytest.raises(CertificateUnreadable, match="upgrade haproof"):
         Record.read(folder)
-
-
-def test_certificate_of_format_4_verifies_and_keeps_its_verdict():
-    folder = SAMPLES / "certificate-4"
-    for arguments in (["verify", str(folder), "--key", str(folder / "signer.pem")], ["judge", str(folder)]):
-        result = CliRunner().invoke(app, arguments)
-        assert (result.exit_code, "certified with limits: 2 of 3" in result.stdout) == (0, True), result.output

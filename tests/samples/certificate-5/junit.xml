@@ -1,0 +1,2 @@
+<?xml version='1.0' encoding='utf-8'?>
+<testsuites><testsuite name="lab" timestamp="2026-11-23T03:00:00+00:00" time="90.500" tests="1" failures="0" errors="0" skipped="0"><testcase classname="features/chaos/workers.feature" name="A worker loses its power" time="90.500" /></testsuite></testsuites>
