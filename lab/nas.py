@@ -119,7 +119,7 @@ class Nas:
                 return
             disk = self._run / "disk"
             network.set_link(LINK, up=False)
-            self._cgroup.begin_freeze()
+            self._cgroup.request_state(frozen=True)
             try:
                 unsynced.drop_unsynced(disk, [self._disk])
             finally:

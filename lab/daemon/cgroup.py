@@ -133,17 +133,20 @@ class Cgroup:
             time.sleep(THAWED_S)
         return self._set_frozen(frozen, last_s)
 
-    def begin_freeze(self) -> None:
-        """Let no process leave the kernel again. It does not wait for those that are in there, as for a sync."""
-        self._write_freezer_states("FROZEN", "1")
+    def request_state(self, *, frozen: bool) -> bool:
+        """Begin to freeze or thaw it; False without a freezer. A process in the kernel, as for a sync, freezes later.
+
+        Only its own state changes, which the cgroups below inherit: LXC thaws no others when it kills a container.
+        """
+        if state := self.find("freezer.state"):
+            state.write_text("FROZEN" if frozen else "THAWED")
+        elif state := self.find("cgroup.freeze"):
+            state.write_text("1" if frozen else "0")
+        return bool(state)
 
     def _set_frozen(self, frozen: bool, timeout_s: float) -> None:
         """One attempt; after DeadlineExceeded, no process is frozen."""
-        if state := self.find("freezer.state"):
-            state.write_text("FROZEN" if frozen else "THAWED")
-        elif freeze := self.find("cgroup.freeze"):
-            freeze.write_text("1" if frozen else "0")
-        else:
+        if not self.request_state(frozen=frozen):
             return
         what = f"cgroup {self.name} {'frozen' if frozen else 'thawed'}"
         try:

@@ -130,7 +130,7 @@ class LxcDriver(BaseDriver):
         """Freeze first: no process may notice that one disk is gone, and write to another."""
         vmid = guest.spec.vmid
         cgroup, folder = self._cgroup.child(str(vmid)), GuestFolder(self._guests / str(vmid))
-        cgroup.begin_freeze()
+        cgroup.request_state(frozen=True)
         try:
             for mount_point in self._list_mounts(vmid):
                 with suppress(FileNotFoundError, ProcessLookupError):  # the guest has just stopped by itself

@@ -292,6 +292,15 @@ def test_shutdown_closes_connections_and_power_cut_does_not(guests: IsolatedGues
     assert guests.status(101).state == "stopped"
 
 
+def test_power_cut_ends_processes_that_have_a_freezer_of_their_own(guests):
+    """Such as the containers of Pods."""
+    guests.ensure_running(101)
+    create = "cd /sys/fs/cgroup/freezer 2> /dev/null || cd /sys/fs/cgroup; mkdir pod"
+    guests.run(101, f"set -e; {create}; sleep 600 > /dev/null 2>&1 & echo $! > pod/cgroup.procs")
+    guests.call_driver("stop", 101)
+    assert guests.status(101).state == "stopped"
+
+
 def test_suspended_guest_does_not_respond_until_it_resumes(guests: IsolatedGuests) -> None:
     guests.ensure_running(101)
     count_link_changes = "cat /sys/class/net/ens1[89]/carrier_changes"
