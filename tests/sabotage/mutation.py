@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from common.verdict import Verdict
 from environments.model import Machine
 from environments.roles import Role
+from provisioning.clients.durable import SYNC, changing
 from tests.sabotage.features import CLAIMS, LAYERS, SCENARIOS
 from tests.sabotage.harness import MutationHarness
 
@@ -60,16 +61,17 @@ def select(role: Role, at: int = 0) -> MachineSelector:
 
 
 def run_on(machine_of: MachineSelector, change: str, undo: str) -> TargetChange:
-    """Change a machine with one script and undo that with another, both as root. The change survives a power cut."""
+    """Change a machine with one script and undo that with another, both as root. Both survive a power cut."""
 
     @contextmanager
     def apply(harness: MutationHarness) -> Iterator[None]:
         machine = machine_of(harness)
         try:
-            harness.run(machine, f"{change}\nsync")
+            harness.run(machine, f"{change}\n{SYNC}")
             yield
         finally:
-            harness.run(machine, undo)
+            with changing():
+                harness.run(machine, undo)
 
     return apply
 

@@ -1,7 +1,6 @@
 """Mutations of the wait for the disks, and of the flushes that it relies on."""
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 
 from environments.roles import Role
 from provisioning.php import FOLDER
@@ -19,17 +18,7 @@ def replace_wait(code: str) -> TargetChange:
     """Run `code` in place of the wait, in one replica."""
     file, copy = f"{FOLDER}/{CLOCK_FILE}", f"/dev/shm/{CLOCK_FILE}"
     edit = f'grep -q "{WAIT_BEGINS}" {file} && sed "s|{WAIT_BEGINS}|{code}|" {file} > {copy}'
-
-    @contextmanager
-    def apply(harness: MutationHarness) -> Iterator[None]:
-        try:
-            with run_in_replica(f"{edit} && mount --bind {copy} {file}", f"umount -l {file}; rm {copy}")(harness):
-                yield
-        finally:
-            with run_in_replica("true", "true")(harness):  # only restarts Apache, which has compiled the copy
-                pass
-
-    return apply
+    return run_in_replica(f"{edit} && mount --bind {copy} {file}", f"umount -l {file} && rm {copy}")
 
 
 def ignore_flushes(harness: MutationHarness) -> AbstractContextManager[None]:

@@ -75,13 +75,14 @@ def patch_pods(pod: str, undo: str) -> TargetChange:
 def run_in_replica(change: str, undo: str) -> TargetChange:
     """Run shell commands in the mount namespace of the last worker's replica; `undo` may fail: the replica may be gone.
 
-    Apache restarts gracefully after the change because it caches PHP files.
+    Apache restarts gracefully after both, because it caches PHP files.
     """
     enter = (
         "pid=$(crictl inspect -o go-template --template '{{.info.pid}}' "
-        f"$(crictl ps -q --name '^{NAME}$' | head -1)); nsenter -t $pid -m --"
+        f"$(crictl ps -q --name '^{NAME}$' | head -1)); nsenter -t $pid -m -p --"
     )
-    return run_on(last_worker, f"{enter} sh -c '{change}'; kill -USR1 $pid", f"{enter} sh -c '{undo}' || true")
+    restart = "kill -USR1 $pid"
+    return run_on(last_worker, f"{enter} sh -c '{change}'; {restart}", f"{enter} sh -c '{undo}' && {restart} || true")
 
 
 @contextmanager
