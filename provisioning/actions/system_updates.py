@@ -11,10 +11,13 @@ from environments.model import Machine
 from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import APT, COMMAND_TIMEOUT_S, Rollout, restart_order
 from provisioning.backup.precaution import Precaution
+from provisioning.clients.durable import SYNC
 
 LOG = logging.getLogger(__name__)
 # Debian's unattended-upgrades creates this file for a new kernel. A restart deletes it.
 RESTART_DUE = "/run/reboot-required"
+# After a power cut, a build finishes the installation. The machine then still runs its old programs.
+INSTALLING = "/var/lib/haproof/installing-updates"
 # With new packages, because each kernel has a name of its own. Held packages stay, and none is removed.
 UPGRADE = "upgrade --with-new-pkgs"
 UNREAD = "unread "  # before the address of a source
@@ -30,9 +33,9 @@ LIST = f"""
         done
     fi
     apt-get --simulate {UPGRADE} || exit
-    ! test -e {RESTART_DUE} || echo {RESTART_DUE}
+    ! test -e {RESTART_DUE} -o -e {INSTALLING} || echo {RESTART_DUE}
 """
-INSTALL = f"touch {RESTART_DUE}\n{APT} {UPGRADE}"
+INSTALL = f"touch {RESTART_DUE} {INSTALLING}\n{SYNC}\n{APT} {UPGRADE}\n{SYNC}\nrm {INSTALLING}"
 NAMED_MAX = 3
 
 

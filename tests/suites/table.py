@@ -236,9 +236,9 @@ _PARTS = (
     Part("interruptions", 120, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
     Part(
         "build-power-cuts",
-        35,
+        60,
         "cut all power during a build and an update",
-        (Step("pytest -x tests/target/test_power_cuts_of_builds.py"),),
+        (Step(f"{CONTINUED} -x tests/target/test_power_cuts_of_builds.py"),),
         before=(DELETE,),
     ),
     Part(
