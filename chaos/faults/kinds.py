@@ -22,6 +22,7 @@ from common import background
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine
 from environments.placement import select_managed
+from environments.roles import Role
 from environments.target import Target, get_hosts
 from existing.cluster.session import AnySession, SiteSession
 from provisioning.action import ActionFailed
@@ -172,6 +173,11 @@ class PowerFault(HypervisorFault):
         poll("the stop by Proxmox HA", stopped, timeout_s=math.inf, interval_s=0.2)  # `stopping` has a time limit
         stopping.result()
         return running_s
+
+    def inject_all(self, session: AnySession, targets: Sequence[FaultTarget]) -> None:
+        """Data nodes go first. The stops are never at the same instant, and a later one could save the last writes."""
+        super().inject_all(session, [target for target in targets if target.machine.role is Role.NDB_DATA])
+        super().inject_all(session, [target for target in targets if target.machine.role is not Role.NDB_DATA])
 
     def inject(self, session: AnySession, target: FaultTarget) -> None:
         """Returns when the hypervisor's task has finished."""

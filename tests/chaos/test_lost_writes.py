@@ -9,6 +9,7 @@ import pytest
 
 from certificate.verdict import DURABILITY, Outcome
 from chaos.drills import DRILLS, FaultStep
+from chaos.faults.kinds import KINDS, FaultTarget
 from chaos.planning import select_targets, stops_database
 from chaos.record.history import History, SaveResult, StoredItem, WriteResult
 from chaos.record.sql import SiteDatabase
@@ -28,6 +29,13 @@ def test_lost_write_refutes_the_promise_in_any_drill(env, drill):
     (promise,) = (row for row in record.promises if row.promise.id == DURABILITY)
     assert (record.outcome, promise.verdict) == (Outcome.NOT_CERTIFIED, Verdict.REFUTED)
     assert any(reason.startswith(DURABILITY) and "acknowledged and lost" in reason for reason in record.reasons)
+
+
+def test_power_cut_of_everything_begins_with_the_data_nodes(environment):
+    stopped, session = [], mock.Mock(environment=environment)
+    session.hypervisor.stop = stopped.append
+    KINDS["power cut"].inject_all(session, [FaultTarget(machine) for machine in environment.machines])
+    assert (sorted(stopped[:2]), len(stopped)) == ([211, 212], 11)
 
 
 def test_outage_of_another_drill_leaves_the_promise_proven():
