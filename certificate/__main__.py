@@ -29,7 +29,7 @@ def verify(
     With --env or --max-age, the command is a gate: the run must also have passed.
 
     Exit codes: 0 unchanged and signed by a known key, 1 a file changed, or the gate refuses the run,
-    2 there is no signature that can be read, 3 the key is unknown: anybody may have signed it.
+    2 an error, such as no signature that can be read, 3 the key is unknown: anybody may have signed it.
     """
     from certificate import commands
 
@@ -38,7 +38,10 @@ def verify(
 
 @app.command()
 def example() -> None:
-    """Show where the recording of a certificate is; needs no target."""
+    """Show where the recording of a certificate is; needs no target.
+
+    Exit codes: 0 shown, 2 an error.
+    """
     from certificate import commands
 
     commands.show_example()
@@ -48,7 +51,7 @@ def example() -> None:
 def judge(folder: Folder) -> None:
     """Evaluate the scenarios' results again; needs no target.
 
-    Exit codes: 0 the same verdicts, 1 the certificate has other verdicts, 2 it cannot be read.
+    Exit codes: 0 the same verdicts, 1 the certificate has other verdicts, 2 an error.
     """
     from certificate import commands
 
@@ -63,6 +66,8 @@ def history(
     """Show the verdicts and figures of past runs.
 
     After an edit of the file, figures are compared with those before it.
+
+    Exit codes: 0 shown, 2 an error.
     """
     from certificate import commands
 

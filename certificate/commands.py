@@ -13,16 +13,16 @@ from rich.table import Table
 
 from certificate.history.archive import Archive, HistoryRun, select_usual
 from certificate.history.trend import EARLIER_RUNS_MIN, compare_figures
-from certificate.output.attestation import PUBLIC_KEY, NotSigned, known_keys, pinned_keys
+from certificate.output.attestation import PUBLIC_KEY, known_keys, pinned_keys
 from certificate.output.attestation import verify as verify_folder
-from certificate.record import CertificateUnreadable, Record
+from certificate.record import Record
 from certificate.verdict import Outcome
 from common.command import spell
 from common.duration import parse_duration_s
 from common.formats import FORMAT
 from environments.load import EnvironmentInvalid, find_environment, read_settings
 
-CHANGED, UNREADABLE, UNKNOWN_KEY = 1, 2, 3  # exit codes
+CHANGED, UNKNOWN_KEY = 1, 3  # exit codes
 CLOCK_SKEW_S = 300
 WIDTH = 80
 EXAMPLE = Path(__file__).with_name("example.html")
@@ -35,12 +35,8 @@ def verify(folder: Path, env: str, max_age: str, key: list[Path] | None, *, as_j
         age_max_s = parse_duration_s(max_age) if max_age else None
     except ValueError as error:
         raise typer.BadParameter("expected hours, minutes or both, such as 36h", param_hint="--max-age") from error
-    try:
-        verification = verify_folder(folder, key or known_keys())
-        record = None if verification.differences else Record.read(folder)
-    except (NotSigned, CertificateUnreadable) as error:
-        typer.echo(str(error), err=True)
-        raise typer.Exit(UNREADABLE) from error
+    verification = verify_folder(folder, key or known_keys())
+    record = None if verification.differences else Record.read(folder)
     if record is None:
         typer.echo("\n".join(verification.differences), err=True)
         raise typer.Exit(CHANGED)
@@ -104,11 +100,7 @@ def show_example() -> None:
 
 def judge(folder: Path) -> None:
     """Evaluate the scenarios' results again; needs no target."""
-    try:
-        record = Record.read(folder)
-    except CertificateUnreadable as error:
-        typer.echo(str(error), err=True)
-        raise typer.Exit(UNREADABLE) from error
+    record = Record.read(folder)
     evaluated_record = record.with_computed_verdicts()
     typer.echo(evaluated_record.verdict_line)
     for reason in evaluated_record.reasons:
@@ -129,12 +121,8 @@ def judge(folder: Path) -> None:
 def history(env: str, last: int) -> None:
     """Show the verdicts and figures of past runs."""
     name = _find_name(env)
-    try:
-        with Archive.of_user() as archive:
-            runs = archive.runs(name, last)
-    except OSError as error:
-        typer.echo(str(error), err=True)
-        raise typer.Exit(UNREADABLE) from error
+    with Archive.of_user() as archive:
+        runs = archive.runs(name, last)
     if not runs:
         file = shlex.quote(env) if _has_file(env) else "FILE"
         typer.echo(f"no run of {name} is kept yet; start one with {spell('haproof certify')} --env {file}")
@@ -161,11 +149,7 @@ def _find_name(env: str) -> str:
     """The name in the environment's file. A name needs no file, because certificates outlive that."""
     if Path(env).stem == env and not _has_file(env):
         return env
-    try:
-        return str(read_settings(find_environment(env)).get("name") or env)
-    except EnvironmentInvalid as error:
-        typer.echo(str(error), err=True)
-        raise typer.Exit(UNREADABLE) from error
+    return str(read_settings(find_environment(env)).get("name") or env)
 
 
 def _verdicts(runs: list[HistoryRun]) -> Table:

@@ -22,6 +22,7 @@ from certificate.verdict import (
     evaluate,
     summarize_promises,
 )
+from common.errors import CommandError
 from common.formats import Versioned
 from common.verdict import Finding, Gap, Verdict
 
@@ -36,7 +37,7 @@ TOO_SLOW = (
 )
 
 
-class CertificateUnreadable(Exception):
+class CertificateUnreadable(CommandError):
     """A folder holds no certificate that can be read; the message says what is wrong with it."""
 
 

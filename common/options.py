@@ -3,12 +3,14 @@
 Modules that declare commands import the code of a command only when it runs, so that help comes at once.
 """
 
+import sys
+from collections.abc import Callable, Sequence
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperGroup, TyperOption
+from typer.core import TyperCommand, TyperGroup, TyperOption
 
-from common.redaction.streams import OUTPUT
+from common.exits import reporting_errors, running_command
 
 DEFAULT_ENV = "lab"
 GROUPS = {
@@ -30,13 +32,27 @@ GiveUp = Annotated[
 Confirm = Annotated[str, typer.Option(metavar="NAME", help="Delete them: repeat the environment's name.")]
 
 
-class QuickGroup(TyperGroup):
-    """Typer's own flags default to None. To convert that, it would import Pydantic before any help of a subcommand."""
+class _WithExitCodes:
+    """Leaves the errors of a command or a group to `common.exits`."""
 
-    def main(self, *args: Any, **options: Any) -> Any:
-        """As in click, without secrets in what the command prints."""
-        with OUTPUT.filtering():
-            return super().main(*args, **options)
+    name: str | None
+
+    def main(self, args: Sequence[str] | None = None, *more: Any, **options: Any) -> Any:
+        group = [self.name] if self.name in GROUPS else []  # as in `python -m chaos`
+        with running_command([*group, *(sys.argv[1:] if args is None else args)]):
+            return super().main(args, *more, **options)  # type: ignore[misc]
+
+    def invoke(self, ctx: Any) -> Any:
+        with reporting_errors():  # within `main`, which exits with 1 for some errors
+            return super().invoke(ctx)  # type: ignore[misc]
+
+
+class _SingleCommand(_WithExitCodes, TyperCommand):
+    pass
+
+
+class QuickGroup(_WithExitCodes, TyperGroup):
+    """Typer's own flags default to None. To convert that, it would import Pydantic before any help of a subcommand."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """As in click, with False as the default of flags."""
@@ -44,6 +60,13 @@ class QuickGroup(TyperGroup):
             if isinstance(option, TyperOption) and option.is_flag and option.default is None:
                 option.default = False
         return super().parse_args(ctx, args)
+
+
+def run_command(function: Callable[..., None]) -> None:
+    """Run a module's only command, and exit."""
+    app = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
+    app.command(cls=_SingleCommand)(function)
+    app()
 
 
 def describe_group(name: str, details: str = "") -> dict[str, Any]:

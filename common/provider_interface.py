@@ -4,9 +4,10 @@ import importlib
 from typing import Any
 
 from common.command import spell
+from common.errors import CommandError
 
 
-class ProviderError(Exception):
+class ProviderError(CommandError):
     """The environment's provider could not start its hypervisor; the message says why and what to do."""
 
 

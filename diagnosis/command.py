@@ -1,7 +1,6 @@
 """The command `status`, for both kinds of sites. It does not load what only drills need."""
 
 import logging
-import os
 import sys
 from typing import NoReturn
 
@@ -9,6 +8,7 @@ import typer
 from rich.console import Console
 
 from chaos.state import UNREACHABLE_ERRORS
+from common.exits import exit_at_once
 from common.provider_interface import ProviderDown, ProviderError
 from diagnosis.cause import Conclusion, SiteState
 from diagnosis.checks import ANSWER_S, CHECKS_MIN_S, diagnose, get_process_age_s
@@ -38,8 +38,7 @@ def print_status(env: str, *, as_json: bool) -> NoReturn:
         answer = _print_site(session, env, as_json=as_json)
     else:
         answer = _print_target(session, env, as_json=as_json)
-    sys.stdout.flush()
-    os._exit(answer.site.value)  # Python's own clean-up takes a busy computer seconds, and checks may still hang
+    exit_at_once(answer.site.value)  # Python's own clean-up takes a busy computer seconds, and checks may still hang
 
 
 def _get_time_left_s() -> float:

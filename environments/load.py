@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from pydantic import BaseModel, ValidationError
 
+from common.errors import CommandError
 from common.formats import explain_newer
 from common.lab_folder import move_paths
 from common.redaction.streams import OUTPUT
@@ -42,7 +43,7 @@ QUOTED_ERRORS = ("enum", "literal_error", "greater_than", "greater_than_equal", 
 Model = TypeVar("Model", bound=BaseModel)
 
 
-class EnvironmentInvalid(Exception):
+class EnvironmentInvalid(CommandError):
     """The file has errors; the message lists the first ones as `file: key: what was expected`."""
 
     def __init__(self, path: Path, errors: list[InvalidSetting]) -> None:

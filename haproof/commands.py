@@ -90,7 +90,7 @@ def init(
     given = {key: value for key, value in locals().items() if key not in ("name", "design") and value}
     from provisioning.init.command import run
 
-    raise typer.Exit(run(name, design, given, Path.cwd()))
+    run(name, design, given, Path.cwd())
 
 
 @app.command()
@@ -149,8 +149,8 @@ def certify(
     Without --env, it certifies the lab, with permission for drills. Other options go to pytest, such as --drills all,
     --seed N, --no-build, --out FOLDER and -k WORD; -q hides scenarios that pass, and -v shows pytest's own output.
 
-    Exit codes: 0 nothing failed, 1 a scenario failed, 2 not started or Ctrl-C, 3 a crash, 4 a wrong option, 5 no
-    scenario is selected, 6 inconclusive.
+    Exit codes: 0 nothing failed, 1 a scenario failed, 2 not started or Ctrl-C, 3 a crash or a later error, 4 a wrong
+    option, 5 no scenario is selected, 6 inconclusive.
     """
     from haproof.scenarios import run_scenarios
 
@@ -185,7 +185,8 @@ def check(
     if kubeconfig:
         from haproof.overview import run
 
-        raise typer.Exit(run(kubeconfig, kube_context, context.args, as_json=as_json))
+        run(kubeconfig, kube_context, context.args, as_json=as_json)
+        return
     from haproof.scenarios import run_scenarios
 
     arguments = ["--no-build", "-m", "acceptance", *context.args]
@@ -201,15 +202,9 @@ def accept_cluster(env: Env) -> None:
 
     Exit codes: 0 done, 2 an error.
     """
-    from common.provider_interface import ProviderError
-    from environments.load import EnvironmentInvalid
     from existing.cluster import session
 
-    try:
-        facts = session.accept_cluster(env).facts
-    except (EnvironmentInvalid, ProviderError, OSError) as error:
-        typer.echo(str(error), err=True)
-        raise typer.Exit(2) from error
+    facts = session.accept_cluster(env).facts
     typer.echo(f"Recorded: {facts.origin}, with {facts.workload.name}.")
 
 
@@ -249,7 +244,7 @@ def report(
     """
     from haproof.report import run
 
-    raise typer.Exit(run(env, out))
+    run(env, out)
 
 
 @app.command()

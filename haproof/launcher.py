@@ -21,14 +21,7 @@ def main() -> None:
     from haproof.commands import app
 
     os.environ[COMMAND] = find_own_command(Path(sys.argv[0]))
-    try:
-        app(prog_name="haproof")
-    except ModuleNotFoundError as error:
-        sys.exit(
-            f"Python lacks {error.name}. A command without --env uses the lab.\n"
-            "For your own site, add --env FILE.\n"
-            "For the lab, install haproof with its extra, as `haproof[lab]`."
-        )
+    app(prog_name="haproof")
 
 
 def find_own_command(script: Path) -> str:

@@ -1,7 +1,6 @@
 """`haproof report`: one text file with what a maintainer needs after a failed build or drill."""
 
 import json
-import os
 import platform
 import traceback
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ from rich.console import Console
 from certificate.output.evidence import OUT
 from certificate.output.redaction import Redactor
 from certificate.versions import list_components, read_software_version, read_version
+from common.errors import CommandError, naming_path
 from environments.load import find_environment, load_without_secrets, read_settings
 from environments.model import Environment, Machine
 from environments.private import hide_settings
@@ -44,28 +44,32 @@ ERRORS = """
 """
 
 
-def run(env: str, file: Path | None) -> int:
-    """Write the report, and list its parts; returns the exit code."""
-    try:
-        path = find_environment(env)
-        environment = load_without_secrets(path)
-        file = file or Path(f"haproof-report-{environment.name}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.txt")
-        if file.exists() or not file.parent.is_dir():
-            typer.echo(f"--out: expected a new file in a folder that exists, found {file}", err=True)
-            return 1
-        hide, parts = create_filter(environment), {}
-        for title, text in _collect(path, environment):
-            parts[title] = _shorten(hide(text).strip()) or "none"
-            typer.echo(f"- {title}: {parts[title]}" if title == UNREADABLE else f"- {title}")
-        parts = {"content": "\n".join(f"- {title}" for title in parts), **parts}
-        with open(file, "x", encoding="utf-8", errors="replace", opener=partial(os.open, mode=0o600)) as stream:
-            stream.writelines(f"===== {title}\n{text}\n\n" for title, text in parts.items())
-    except EXPECTED_ERRORS as error:
-        typer.echo(str(error), err=True)
-        return 1
+def run(env: str, file: Path | None) -> None:
+    """Write the report, and list its parts."""
+    path = find_environment(env)
+    environment = load_without_secrets(path)
+    file = file or Path(f"haproof-report-{environment.name}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.txt")
+    if file.exists() or not file.parent.is_dir():
+        raise CommandError(f"--out: expected a new file in a folder that exists, found {file}")
+    hide, parts = create_filter(environment), {}
+    for title, text in _collect(path, environment):
+        parts[title] = _shorten(hide(text).strip()) or "none"
+        typer.echo(f"- {title}: {parts[title]}" if title == UNREADABLE else f"- {title}")
+    parts = {"content": "\n".join(f"- {title}" for title in parts), **parts}
+    _create_file(file, "".join(f"===== {title}\n{text}\n\n" for title, text in parts.items()))
     typer.echo(f"Wrote {file}, and sent nothing.")
     typer.echo("Secrets are removed, names and addresses are not: read it before you share it.")
-    return 0
+
+
+def _create_file(file: Path, text: str) -> None:
+    """Write all of it or nothing: a part would look like a report, and block the next attempt."""
+    file.touch(mode=0o600, exist_ok=False)
+    try:
+        with naming_path(file):
+            file.write_text(text, encoding="utf-8", errors="replace")
+    except BaseException:
+        file.unlink()
+        raise
 
 
 def _collect(path: Path, environment: Environment | OwnSite) -> Iterator[tuple[str, str]]:

@@ -11,13 +11,12 @@ import typer
 
 from common.formats import FORMAT
 from common.provider_interface import ProviderError, import_provider
-from environments.load import EnvironmentInvalid, find_environment, is_own_site, load_environment
+from environments.load import find_environment, is_own_site, load_environment
 from haproof.location import TREE
 
 if TYPE_CHECKING:
     import pytest
 
-NOT_STARTED = 2  # exit code
 WITHOUT_RUN = frozenset({"--plan", "--dry-run", "--heal", "--collect-only", "--co"})
 
 
@@ -64,12 +63,8 @@ def _output_to_stderr() -> Iterator[None]:
 
 
 def _run(env: str, arguments: Sequence[str], *plugins: object, install: bool, yes: bool) -> int:
-    try:
-        if WITHOUT_RUN.isdisjoint(arguments):
-            _prepare_provider(env, arguments, install=install, yes=yes)
-    except (EnvironmentInvalid, ProviderError) as error:
-        typer.echo(str(error), err=True)
-        return NOT_STARTED
+    if WITHOUT_RUN.isdisjoint(arguments):
+        _prepare_provider(env, arguments, install=install, yes=yes)
     import pytest
 
     place = ["-c", str(TREE / "pytest.ini"), f"--rootdir={TREE}", str(TREE / "features")]

@@ -4,6 +4,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from common.folders import find_user_folder
 from common.lab_folder import find_lab_folder
 
 
@@ -29,9 +30,8 @@ class Paths:
 
         State and run are per machine, not per checkout: there is one lab on a machine.
         """
-        cache_home = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
         return cls(
             state=find_lab_folder(),
             run=Path(os.environ.get("HAPROOF_LAB_RUN", "/run/haproof-lab")),
-            cache=Path(cache_home) / "haproof",
+            cache=find_user_folder("CACHE") / "haproof",
         )

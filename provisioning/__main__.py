@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from common.options import DEFAULT_ENV, Env, GiveUp, Json, Plan, Yes
+from common.options import DEFAULT_ENV, Env, GiveUp, Json, Plan, Yes, run_command
 
 
 def main(
@@ -24,4 +24,4 @@ def main(
 
 
 if __name__ == "__main__":
-    typer.run(main)
+    run_command(main)

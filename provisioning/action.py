@@ -3,8 +3,10 @@
 from collections.abc import Sequence
 from typing import Protocol, Self, runtime_checkable
 
+from common.errors import CommandError
 
-class ActionFailed(Exception):
+
+class ActionFailed(CommandError):
     """An action failed; the message has the machine, the command and its last output."""
 
     def __init__(self, reason: str, *, machine: str = "", command: str = "", output: str = "") -> None:
@@ -38,7 +40,7 @@ def explain_request_error(error: BaseException) -> str:
     return getattr(error, "strerror", None) or str(error)
 
 
-class BuildFailed(Exception):
+class BuildFailed(CommandError):
     """An action failed; the next build continues there."""
 
     def __init__(self, action: str, cause: ActionFailed, *, plan: bool = False) -> None:
@@ -75,7 +77,7 @@ class OnlyForUser(str):
     __slots__ = ()
 
 
-class NoConsent(Exception):
+class NoConsent(CommandError):
     """A step would interrupt the visitors of a live site, and the user has not agreed."""
 
 

@@ -8,7 +8,7 @@ from functools import partial
 import typer
 from rich.console import Console
 
-from common.options import Confirm, Env
+from common.options import Confirm, Env, run_command
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
 from provisioning.action import ActionFailed
@@ -21,7 +21,7 @@ from provisioning.clients.public_name import forget_record
 from provisioning.edge.forms import FormsClosed
 from provisioning.edge.publish import AccessDeclared, build_people_policy, build_suite_policy
 from provisioning.nas.place import Place
-from provisioning.session import EXPECTED_ERRORS, Session, open_session
+from provisioning.session import Session, open_session
 from provisioning.target.identity import hash_placement
 from provisioning.target.state import State
 from provisioning.target.survey import Survey
@@ -165,29 +165,25 @@ def main(env: Env, confirm: Confirm = "") -> None:
     def say(line: str, **how: str) -> None:
         console.print(line, highlight=False, markup=False, soft_wrap=True, **how)  # type: ignore[arg-type]
 
-    try:
-        session = open_session(env)
-        name = session.environment.name
-        with session.locked("removing", writes=confirm == name):
-            objects = list_removals(session)
-            for removal in objects:
-                say(f"- {removal.line}")
-            if objects and (kept := describe_kept_files(session)):
-                say(kept)
-            if not objects:
-                say("there is nothing to delete")
-            elif confirm != name:
-                say(f"nothing was deleted; to delete all of it: --confirm {name}")
-                raise typer.Exit(2)
-            for removal in objects:
-                removal.delete()
-                say(f"deleted: {removal.line}")
-        State.keep_identity(hash_placement(session.environment), "")  # forget the id: the next target gets a new one
-        session.state.remove()
-    except EXPECTED_ERRORS as error:
-        say(str(error), style="red")
-        raise typer.Exit(1) from error
+    session = open_session(env)
+    name = session.environment.name
+    with session.locked("removing", writes=confirm == name):
+        objects = list_removals(session)
+        for removal in objects:
+            say(f"- {removal.line}")
+        if objects and (kept := describe_kept_files(session)):
+            say(kept)
+        if not objects:
+            say("there is nothing to delete")
+        elif confirm != name:
+            say(f"nothing was deleted; to delete all of it: --confirm {name}")
+            raise typer.Exit(2)
+        for removal in objects:
+            removal.delete()
+            say(f"deleted: {removal.line}")
+    State.keep_identity(hash_placement(session.environment), "")  # forget the id: the next target gets a new one
+    session.state.remove()
 
 
 if __name__ == "__main__":
-    typer.run(main)
+    run_command(main)

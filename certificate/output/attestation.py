@@ -30,6 +30,8 @@ from securesystemslib.signer import CryptoSigner, SSlibKey
 
 from certificate.record import Record
 from certificate.verdict import Outcome
+from common.errors import CommandError
+from common.folders import find_user_folder
 from common.verdict import Verdict
 
 FILE, PUBLIC_KEY = "attestation.json", "signer.pem"
@@ -44,7 +46,7 @@ RESULTS: Mapping[Outcome, str] = {
 }
 
 
-class NotSigned(Exception):
+class NotSigned(CommandError):
     """There is no attestation, or none that can be read; the message says why."""
 
 
@@ -59,8 +61,7 @@ class Verification:
 
 def default_key() -> Path:
     """The path of the user's own signing key, in the XDG data folder."""
-    base = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share")
-    return base / "haproof" / "signing-key.pem"
+    return find_user_folder("DATA") / "haproof" / "signing-key.pem"
 
 
 def pinned_keys() -> Path:

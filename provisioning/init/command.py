@@ -16,6 +16,7 @@ from jinja2 import Environment as Templates
 from jinja2 import FileSystemLoader, StrictUndefined
 
 from common.command import spell
+from common.errors import expecting
 from common.formats import FORMAT
 from common.provider_interface import import_provider
 from environments.load import FOLDER, apply_changes, merge_settings, parse_environment, read_settings, validate_settings
@@ -39,26 +40,22 @@ from provisioning.init.questions import (
 from provisioning.init.secrets import SecretsFolder
 from provisioning.init.versions import flatten, read_supported_versions
 from provisioning.remote.needs import list_remote_errors
-from provisioning.session import EXPECTED_ERRORS, open_session
+from provisioning.session import open_session
 from provisioning.target.preflight import HypervisorFit
 
 ACCESS_KEYS = ("api_url", "ca", "token_id", "token")
 
 
-def run(name: str, design: str, given: Mapping[str, str], folder: Path) -> int:
-    """Write `NAME.toml` in `folder` and check the host; returns the exit code. `given` has the values of options."""
-    try:
+def run(name: str, design: str, given: Mapping[str, str], folder: Path) -> None:
+    """Write `NAME.toml` in `folder` and check the host. `given` has the values of options."""
+    with expecting(SecretMissing):
         file = write_file(name, design, Questions(given, sys.stdin.isatty()), folder)
         typer.echo(f"Wrote {file.name}. Its passwords and its SSH key are in {name}.secrets/.")
         session = open_session(str(file))
         machines = session.environment.machines
         context = MachineContext(session.environment, machines, session.hypervisor, session.shell)
         HypervisorFit(context, list_other_errors=list_remote_errors).pending()
-    except (*EXPECTED_ERRORS, NoAnswer, SecretMissing) as error:
-        typer.echo(str(error), err=True)
-        return 1
     typer.echo(f"The host is ready. Build the site:\n\n    {spell('haproof build')} --env {shlex.quote(file.name)}")
-    return 0
 
 
 def write_file(name: str, design_name: str, questions: Questions, folder: Path) -> Path:

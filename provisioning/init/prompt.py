@@ -6,13 +6,14 @@ from dataclasses import dataclass, field, replace
 
 import typer
 
+from common.errors import CommandError
 from common.text import escape_line
 
 WIDTH = 80
 SHORT_ANSWERS = {"y": "yes", "n": "no"}
 
 
-class NoAnswer(Exception):
+class NoAnswer(CommandError):
     """An answer is missing or invalid; the message names its option."""
 
 

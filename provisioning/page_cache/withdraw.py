@@ -9,13 +9,14 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 import typer
 
+from common.errors import expecting
 from environments.model import Machine
 from provisioning.action import ActionFailed
 from provisioning.actions.machines import in_parallel
 from provisioning.clients.ssh import Shell
 from provisioning.page_cache.layout import UNIT, URL_HEADER
 from provisioning.page_cache.names import PUBLIC_KEYS
-from provisioning.session import EXPECTED_ERRORS, open_session
+from provisioning.session import open_session
 
 TIMEOUT_S = 20
 URL_LENGTH_MAX = 500
@@ -118,16 +119,13 @@ def _describe(copies: int | None) -> str:
 
 def run(env: str, pages: Sequence[str], *, everything: bool) -> int:
     """Withdraw `pages` or `everything`, and print what each cache has removed; returns the exit code."""
-    try:
+    with expecting(ValueError):
         if bool(pages) is everything:
             raise ValueError("expected either URLs of pages or --all")
         session = open_session(env, start=False)
         if not (cache := session.environment.page_cache):
             raise ValueError("the environment has no [page_cache], so no page is stored")
         patterns = [EVERYTHING] if everything else [create_pattern(page, cache.page_query_keys) for page in pages]
-    except (*EXPECTED_ERRORS, ValueError) as error:
-        typer.echo(str(error), err=True)
-        return 1
     removals = remove_copies(session.shell, patterns)
     for machine, removal in removals.items():
         if removal.failure:

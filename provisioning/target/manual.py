@@ -5,6 +5,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from common.command import spell
+from common.folders import abbreviate_home
 from common.provider_interface import import_provider
 from environments.model import Environment, Machine
 
@@ -19,7 +20,7 @@ MANUAL_COMMANDS = {
 def on_machine(environment: Environment, machine: Machine, command: str) -> str:
     """The command line that runs `command` as root on `machine`."""
     return _read_commands(environment)["machine"].format(
-        key=str(environment.ssh.private_key.path).replace(f"{Path.home()}/", "~/", 1),
+        key=abbreviate_home(environment.ssh.private_key.path or Path()),
         user=environment.ssh.user,
         address=environment.address(machine),
         machine=machine.name,

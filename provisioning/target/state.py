@@ -15,6 +15,8 @@ from datetime import UTC, datetime
 from fcntl import LOCK_EX, LOCK_NB, flock
 from pathlib import Path
 
+from common.errors import CommandError
+from common.folders import find_user_folder
 from common.formats import FORMAT, explain_newer
 from common.interrupts import repeating_lost_interrupts
 from provisioning.action import ActionFailed
@@ -22,10 +24,10 @@ from provisioning.action import ActionFailed
 
 def base() -> Path:
     """The folder with the state of all targets."""
-    return Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state") / "haproof"
+    return find_user_folder("STATE") / "haproof"
 
 
-class EnvironmentLocked(Exception):
+class EnvironmentLocked(CommandError):
     """Another run has locked the environment; the message names it."""
 
 

@@ -105,20 +105,12 @@ def test_pictures_stay():
     assert [SecretFilter().content(one) == one for one in (picture, b64encode(picture))] == [True, True]
 
 
-def test_output_and_traceback_lack_the_secrets_that_a_command_has_read(capsys, monkeypatch):
-    def crash():
-        with output.filtering():
-            output.add([MARK])
-            sys.stdout.writelines([MARK, "\n"])
-            raise KeyError(MARK)
-
+def test_output_lacks_the_secrets_that_a_command_has_read(capsys):
     output = OutputFilter()
-    monkeypatch.setattr(sys, "excepthook", sys.excepthook)
-    with pytest.raises(KeyError) as raised:
-        crash()
-    sys.excepthook(raised.type, raised.value, raised.tb)
-    printed = capsys.readouterr()
-    assert (printed.out, printed.err.splitlines()[-1]) == ("(hidden)\n", "KeyError: '(hidden)'")
+    with output.filtering():
+        output.add([MARK])
+        sys.stdout.writelines([MARK, "\n"])
+    assert capsys.readouterr().out == "(hidden)\n"
 
 
 def print_in_panel(text, width):

@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from common.errors import CommandError
 from common.page_cache import CacheLabel, CacheResult, read_cache_label
 from environments.load import (
     EnvironmentInvalid,
@@ -169,9 +170,9 @@ def test_withdraw_names_the_cache_that_it_did_not_reach(monkeypatch, capsys):
         (PLAIN, ["/"], False, "no [page_cache]"),
     ],
 )
-def test_withdraw_refuses_bad_input(monkeypatch, capsys, environment, pages, everything, message):
-    assert run_withdraw(monkeypatch, environment, pages, everything) == 1
-    assert message in capsys.readouterr().err
+def test_withdraw_refuses_bad_input(monkeypatch, environment, pages, everything, message):
+    with pytest.raises(CommandError, match=re.escape(message)):
+        run_withdraw(monkeypatch, environment, pages, everything)
 
 
 # Edits

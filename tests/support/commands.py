@@ -29,6 +29,10 @@ In a clone, `python -m haproof` is `haproof`, and `make help` lists the targets 
 ## Exit codes
 A subcommand without a row has the codes of its group. Otherwise 0 is success, 1 an error, and 2 a wrong option.
 
+No error gets a code that means a result, such as *worse* or *the site is down*. That includes a full disk, a missing
+home folder, and a bug in haproof. For a bug, `HAPROOF_TRACEBACK=1` prints the traceback. If the output cannot be
+written, as into a closed pipe, a command finishes its work and then exits with its code for an error.
+
 | command | exit codes |
 |---|---|"""
 
