@@ -22,7 +22,8 @@ from nightly.runs import OUT
 
 CHANGES = Path("out/changes")
 ENCRYPTED = Path("out/encrypted")  # the artifact in a repository that is not private
-HEAL_TIMEOUT = "270s"  # GitHub and GitLab give a cancelled job five more minutes
+HEAL_TIMEOUT = "270s"  # GitHub gives a cancelled job five more minutes
+STEP_END_S = 180  # of them, for a cancelled drill to delete its posts and to release the target's lock
 KEPT = ".haproof-state"  # a CI system's cache is no private place, so these archives are encrypted
 ARCHIVES = {
     f"{KEPT}/state.gpg": '"${XDG_STATE_HOME:-$HOME/.local/state}"',
@@ -74,17 +75,19 @@ class CiJobs:
             raise NightError(f"a CI job cannot use {text!r}: it has a control character, or an expression")
         local = datetime.combine(datetime.now().date(), time.fromisoformat(settings.at)).astimezone()
         heal = shlex.join(["haproof", "heal", f"--env={self.env}"])  # it fails while the drill or its healer runs
+        repeat = f"until {heal}; do sleep 5; done"
+        limited = ["timeout", HEAL_TIMEOUT, "sh", "-c"]
         log, encrypted = Path(f"{out}.log"), ENCRYPTED / self.environment.name
         shared = {"files": files, "archives": ARCHIVES, "gpg": GPG, "out": out, "log": log, "encrypted": encrypted}
-        withhold = _render_script("withhold", log=log)
         return TEMPLATES.get_template(f"{system}.yml.j2").render(
             name=self.environment.name,
             job=job,
             change=job == "change",
             prepare=_render_script("prepare", **shared),
-            withhold=withhold,
-            script=f"{withhold}\n{script}",
-            heal=shlex.join(["timeout", HEAL_TIMEOUT, "sh", "-c", f"until {heal}; do sleep 5; done"]),
+            withhold=_render_script("withhold", log=log),
+            script=script,
+            heal=shlex.join([*limited, repeat]),
+            heal_after_step=shlex.join([*limited, f"flock --wait {STEP_END_S} . true; {repeat}"]),
             keep=_render_script("keep", **shared),
             kept=KEPT,
             earlier=" ".join(map(str, (out / JUNIT, out / SUMMARY, log, encrypted))),

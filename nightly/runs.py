@@ -2,12 +2,15 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from threading import Event, Timer
 
 from certificate.output.page import VERDICT
 from certificate.record import CertificateUnreadable, Record
@@ -16,9 +19,8 @@ from chaos.own.feature import NO_OWN_DRILLS
 from common.verdict import Finding, Verdict
 
 OUT = Path("out/nights")
-# Then `timeout` interrupts a command as Ctrl-C does, which heals faults and writes a certificate.
-TIMEOUT, KILL_AFTER = "3h", "10m"
-TIMEOUT_EXIT_CODE = 124
+# Then a command is interrupted as by Ctrl-C, which heals faults and writes a certificate.
+TIMEOUT_S, KILL_AFTER_S = 3 * 3600, 600
 LINES_QUOTED = 8
 
 
@@ -69,17 +71,63 @@ class Commands:
     def _run(self, *arguments: str) -> tuple[Path | None, str]:
         """Passes the output on. Returns the folder that the command has created, and its last errors."""
         before = set(self.folder.glob("[0-9]*"))
-        limit = ("timeout", "--foreground", "--signal=INT", f"--kill-after={KILL_AFTER}", TIMEOUT)
-        command = [*limit, *self.haproof, *arguments, f"--env={self.env}", f"--out={OUT}"]
+        command = [*self.haproof, *arguments, f"--env={self.env}", f"--out={OUT}"]
         last: deque[str] = deque(maxlen=LINES_QUOTED)
         variables = os.environ | {NO_OWN_DRILLS: "1"}
-        with subprocess.Popen(
-            command, env=variables, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace"
-        ) as process:
+        with _start_interruptible(command, variables) as process, _limit_time(process) as timed_out:
             for line in process.stderr or ():
                 sys.stderr.write(line)
                 last.extend(filter(None, [line.strip()]))
+            process.wait()
         said = " ".join(last) or f"it ended with exit code {process.returncode}, and without a result"
-        if process.returncode == TIMEOUT_EXIT_CODE:
-            said = f"haproof stopped it at its own time limit of {TIMEOUT}"
+        if timed_out.is_set():
+            said = f"haproof stopped it at its own time limit of {TIMEOUT_S / 3600:g}h"
         return max(set(self.folder.glob("[0-9]*")) - before, default=None), said
+
+
+@contextmanager
+def _start_interruptible(command: Sequence[str], variables: dict[str, str]) -> Iterator["subprocess.Popen[str]"]:
+    """Pass the first SIGINT or SIGTERM on as Ctrl-C, and raise KeyboardInterrupt when the command has ended.
+
+    Further signals are not passed on: they would interrupt the healing.
+    """
+    process, is_cancelled = None, False
+
+    def cancel(*_: object) -> None:
+        nonlocal is_cancelled
+        was_cancelled, is_cancelled = is_cancelled, True
+        if process and not was_cancelled:
+            process.send_signal(signal.SIGINT)
+
+    handlers = {number: signal.signal(number, cancel) for number in (signal.SIGINT, signal.SIGTERM)}
+    try:
+        with subprocess.Popen(
+            command, env=variables, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace"
+        ) as process:
+            if is_cancelled:  # during its start
+                process.terminate()
+            yield process
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    if is_cancelled:
+        raise KeyboardInterrupt
+
+
+@contextmanager
+def _limit_time(process: "subprocess.Popen[str]") -> Iterator[Event]:
+    """Yields an event that is set when the time limit interrupts the process."""
+    timed_out = Event()
+
+    def interrupt() -> None:
+        timed_out.set()
+        process.send_signal(signal.SIGINT)
+
+    timers = (Timer(TIMEOUT_S, interrupt), Timer(TIMEOUT_S + KILL_AFTER_S, process.kill))
+    for timer in timers:
+        timer.start()
+    try:
+        yield timed_out
+    finally:
+        for timer in timers:
+            timer.cancel()

@@ -1,6 +1,7 @@
 """The CI jobs, on runners that start empty, with a `haproof` that notes its calls and counts them in its state."""
 
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -12,7 +13,8 @@ from typer.testing import CliRunner
 from common.poll import poll
 from nightly.__main__ import app
 from nightly.jobs import KEPT
-from tests.support.ci_jobs import SYSTEMS, Pipeline, commit
+from nightly.runs import KILL_AFTER_S, TIMEOUT_S
+from tests.support.ci_jobs import GITLAB_GRACE_S, SYSTEMS, Pipeline, commit
 
 HAPROOF = """#!/bin/sh
 . "$(dirname "$0")/settings"
@@ -20,12 +22,16 @@ call="$1 $(cat edition)"
 echo "$call" >> calls
 echo "$@" >> arguments
 for kept in state share; do mkdir -p ~/.local/$kept/haproof; echo "private $1" >> ~/.local/$kept/haproof/calls; done
+if [ "$call" = "$HANGING" ]; then  # it stops more slowly than GitHub waits, and then reports a success
+  trap 'sleep 0.7; echo stopped >> calls; exit 0' INT TERM
+  touch hangs
+  for _ in $(seq 600); do sleep 0.1 || true; done
+fi
 if [ "$1" = plan ] && [ "$call" != "$FAILING" ]; then cat "$(dirname "$0")/plan"; exit 7; fi
 if [ -n "${RESULTS:-}" ]; then
   mkdir -p "$RESULTS" && echo "weak point" | tee "$RESULTS/summary.md" "$RESULTS/junit.xml" && echo "weak point" >&2
 fi
 if [ "$call" = "$FAILING" ]; then exit 1; fi
-if [ "$call" = "$HANGING" ]; then exec sleep 600; fi
 if [ "$1" = heal ] && [ "$(grep -c heal calls)" -le "${BUSY:-0}" ]; then exit 2; fi
 """
 # As `python3 -m venv FOLDER`, whose pip installs the folder that it is given.
@@ -112,10 +118,36 @@ def test_job_without_a_key_says_that_its_state_stays_on_the_runner(create_pipeli
     assert "Without HAPROOF_STATE_KEY" in pipeline.log.read_text()
 
 
-def test_cancelled_job_heals_and_waits_for_a_healer_that_still_runs(create_pipeline):
-    pipeline = create_pipeline(settings='HANGING="night new" BUSY=1')
-    assert pipeline.run(lambda _: poll("the night", (pipeline.work / "arguments").exists, timeout_s=60)) != 0
-    assert list_calls(pipeline) == ["night new", "heal new", "heal new"]
+@pytest.mark.parametrize("calls", [["night new"], CALLS[:1], CALLS[:2], CALLS[:3], CALLS[:4]], ids=lambda one: one[-1])
+def test_cancelled_job_starts_nothing_more_and_waits_for_a_healer_that_still_runs(create_pipeline, calls):
+    words, settings = CHANGE if calls[0] in CALLS else (), f'HANGING="{calls[-1]}" BUSY=1'
+    pipeline = create_pipeline(*words, settings=settings, plan={"drills": ["worker-power"]})
+    pipeline.github_waits_s = (0.3, 0.1)
+    assert pipeline.run(lambda _: poll("the command", (pipeline.work / "hangs").exists, timeout_s=60, interval_s=0.05))
+    edition = calls[-1].split()[1]
+    assert list_calls(pipeline) == [*calls, "stopped", f"heal {edition}", f"heal {edition}"], pipeline.log.read_text()
+    assert pipeline.killed == []
+
+
+def test_cache_of_a_target_with_a_longer_name_is_not_restored(site_file):
+    caches = {}
+    for name in ("shop", "shop-1", "shop-test"):
+        Path("home.toml").write_text(SITE.replace("home", name))
+        steps = yaml.safe_load(print_job("--env=home.toml", "--ci=github").stdout)["jobs"]["night"]["steps"]
+        caches[name] = next(step["with"] for step in steps if "cache/restore" in step.get("uses", ""))
+    for name, cache in caches.items():
+        assert [other for other in caches if caches[other]["key"].startswith(cache["restore-keys"])] == [name]
+
+
+def test_gitlab_job_blocks_no_pipeline_and_has_time_to_heal(site_file):
+    (job,) = yaml.safe_load(print_job(*CHANGE, "--ci=gitlab").stdout).values()
+    assert [(rule["when"], rule["allow_failure"]) for rule in job["rules"]] == [("manual", True)] * 2
+
+    def parse_s(text):
+        return sum(int(number) * {"h": 3600, "m": 60}[unit] for number, unit in re.findall(r"(\d+)(\w)", text))
+
+    script_s, after_s = (parse_s(job["variables"][f"RUNNER_{name}_TIMEOUT"]) for name in ("SCRIPT", "AFTER_SCRIPT"))
+    assert 2 * (TIMEOUT_S + KILL_AFTER_S) < script_s < parse_s(job["timeout"]) - after_s - GITLAB_GRACE_S
 
 
 @pytest.mark.parametrize(

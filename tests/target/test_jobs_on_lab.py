@@ -46,15 +46,22 @@ def list_cases(pipeline, folder):
 
 
 def cancel_during_fault(pipeline):
+    def list_pending():
+        files = pipeline.home.glob(".local/state/haproof/**/broken.json")
+        return [fault for file in files for fault in Journal(file).list_pending()]
+
     def has_fault(job):
         assert job.poll() is None, pipeline.log.read_text()
-        return any(Journal(file).list_pending() for file in pipeline.home.glob(".local/state/haproof/**/broken.json"))
+        return bool(list_pending())
 
     def has_power_cut():
         return json.loads(run_haproof("status", "--json").stdout)["parts"]["machines"] != "healthy"
 
     assert pipeline.run(lambda job: poll("a fault", lambda: has_fault(job), timeout_s=FAULT_TIMEOUT_S)) != 0
-    assert "healed: " in pipeline.log.read_text()
+    log = pipeline.log.read_text()
+    # GitHub's SIGINT lets the drill undo its fault. GitLab's SIGTERM ends the drill, and leaves that to the healer.
+    assert ("stopping early: it was interrupted" if pipeline.system == "github" else "healed: ") in log, log
+    assert not list_pending(), log
     assert not has_power_cut()
     poll("a healthy site", lambda: run_haproof("status").returncode == 0, timeout_s=300, interval_s=5)
 
