@@ -37,21 +37,20 @@ from chaos.existing.runner import choose_run
 from chaos.existing.state import SiteState as ExistingSite
 from chaos.faults.healer import NOTHING, heal_now, start_healer
 from chaos.faults.journal import HealFailed
-from chaos.faults.kinds import KINDS, NoSuchFault, get_kind
+from chaos.faults.kinds import KINDS, get_kind
 from chaos.faults.marks import heal_marked, read_drains, read_marks, require_ended
-from chaos.faults.selection import CANDIDATES, NoSuchTarget, select_machines, suggest_names
+from chaos.faults.selection import CANDIDATES, select_machines, suggest_names
 from chaos.maintenance import MAINTENANCE, MaintenanceRun, plan_maintenance
 from chaos.own.drills import load_own_drills
-from chaos.own.feature import FeatureInvalid
 from chaos.own.sentences import format_sentences
 from chaos.planning import DrillNotStarted, describe_plan
-from chaos.record.history import History, HistoryError
+from chaos.record.history import History
 from chaos.runner import DrillRun, build_command, plan_drill
 from chaos.schedule import create_drill, create_schedule, reduce_schedule
 from chaos.state import UNREACHABLE_ERRORS, TargetState
+from common.errors import expecting
 from common.estimate import Durations, WorkEstimate
 from common.formats import FORMAT
-from common.provider_interface import ProviderError
 from common.statusline import LINE
 from common.verdict import Finding, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, is_own_site, read_settings
@@ -65,7 +64,7 @@ from provisioning.target.state import EnvironmentLocked
 # Like those of grep: 0 passed, 1 failed, 2 an error; an inconclusive drill has a code of its own.
 EXIT = {Verdict.PROVEN: 0, Verdict.REFUTED: 1, Verdict.INCONCLUSIVE: 3, Verdict.NOT_TESTED: 3}
 ERROR_EXIT = 2
-NOT_HEALED_EXIT = 1  # the timer that heals takes ERROR_EXIT for “in use”, which is no failure
+IN_USE_EXIT = 2  # for the timer that heals, this is no failure
 
 
 def list_drills(env: str, *, as_json: bool) -> None:
@@ -118,8 +117,7 @@ def run(
 ) -> None:
     """Run a drill and `more`, `runs` times. Ctrl-C undoes the fault and evaluates what was recorded until then."""
     if dry_run and not chaos:
-        with _report_errors():
-            chaos = str(read_settings(find_environment(env)).get("name", ""))
+        chaos = str(read_settings(find_environment(env)).get("name", ""))
     elif not chaos:
         sys.stderr.write("Missing option '--chaos': repeat the environment's name, or use --dry-run.\n")
         raise typer.Exit(ERROR_EXIT)
@@ -296,27 +294,14 @@ def _open_target(env: str, chaos: str) -> Session:
 
 
 @contextmanager
-def _report_errors(code: int = ERROR_EXIT) -> Iterator[None]:
-    """Print one message and exit with `code` if a command cannot do its work; ERROR_EXIT if the target is in use."""
-    try:
-        yield
-    except NotTested as error:
-        sys.stderr.write(f"not tested: {error}\n")
-        raise typer.Exit(EXIT[Verdict.NOT_TESTED]) from error
-    except (
-        DrillNotStarted,
-        FeatureInvalid,
-        NoSuchFault,
-        NoSuchTarget,
-        HealFailed,
-        HistoryError,
-        EnvironmentInvalid,
-        EnvironmentLocked,
-        ProviderError,
-        *UNREACHABLE_ERRORS,
-    ) as error:
-        sys.stderr.write(f"{error}\n")
-        raise typer.Exit(ERROR_EXIT if isinstance(error, EnvironmentLocked) else code) from error
+def _report_errors() -> Iterator[None]:
+    """Exit as not tested if a drill does not apply. The errors of a target that is partly down are expected."""
+    with expecting(*UNREACHABLE_ERRORS):
+        try:
+            yield
+        except NotTested as error:
+            sys.stderr.write(f"not tested: {error}\n")
+            raise typer.Exit(EXIT[Verdict.NOT_TESTED]) from error
 
 
 def _run_drill(
@@ -380,8 +365,12 @@ def _report_evaluation_errors() -> Iterator[None]:
 
 def heal(env: str) -> None:
     """Undo faults that a drill left behind."""
-    with _report_errors(NOT_HEALED_EXIT):
-        _heal_target(env)
+    try:
+        with expecting(*UNREACHABLE_ERRORS):
+            _heal_target(env)
+    except EnvironmentLocked as error:
+        error.exit_code = IN_USE_EXIT
+        raise
 
 
 def _heal_target(env: str) -> None:
@@ -420,8 +409,7 @@ def _heal_target(env: str) -> None:
 
 def judge_folder(folder: Path, *, verbose: bool) -> None:
     """Evaluate a saved record again; needs no target."""
-    with _report_errors():
-        history = History.read(folder)
+    history = History.read(folder)
     with _report_evaluation_errors():
         result = evaluate_record(history)
         print_result(history, result, Console(), verbose=verbose)

@@ -14,6 +14,7 @@ from chaos.faults.kinds import FaultKind, FaultTarget, get_kind
 from chaos.faults.selection import HOST, RoleSnapshot, TargetUnavailable, select_machines
 from chaos.services import VISITORS
 from chaos.timers import Timers
+from common.errors import CommandError
 from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.placement import place_machines, select_arbitrators
@@ -28,7 +29,7 @@ SPARING_FAULTS = ("/var/log full", "/var/log out of inodes", "hypervisor emptied
 REFUSED = "refused: "  # starts the reason why a drill that could do harm is not tested
 
 
-class DrillNotStarted(Exception):
+class DrillNotStarted(CommandError):
     """A drill cannot start; the message says why, and what to change."""
 
 

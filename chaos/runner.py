@@ -90,6 +90,7 @@ from chaos.record.workload import WritePlan
 from chaos.state import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
 from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, TIMERS, Budget, Timers, after_host_boot, full_recovery
 from common.command import spell
+from common.exits import note_start
 from common.interrupts import noticing_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
@@ -642,6 +643,7 @@ class DrillEngine(ABC, Generic[Data]):
 
     def _start_phase(self, event_writer: EventWriter, name: str, at_s: float | None = None) -> float:
         """Start a phase, now or at a moment that has just passed; returns that moment."""
+        note_start()
         self._clock.record_step(event_writer)
         values = {"name": name, "at_s": at_s or time.monotonic(), "clock_offset_s": self._clock.offset_s}
         phase = Phase.model_validate(values)

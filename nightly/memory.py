@@ -10,6 +10,7 @@ from pathlib import Path
 
 from pydantic import BaseModel, Field, ValidationError
 
+from common.errors import CommandError
 from common.formats import Versioned
 from environments.model import Environment
 from environments.site import OwnSite
@@ -17,7 +18,7 @@ from provisioning.target.identity import hash_placement
 from provisioning.target.state import base
 
 
-class NightError(Exception):
+class NightError(CommandError):
     """A command cannot do its work; the message says why, and what to do."""
 
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from common.folders import find_user_folder
 from environments.target import Target
 from nightly.jobs import TEMPLATES, CiJobs, list_variables, spell_permission
 from nightly.memory import NightError
@@ -144,4 +145,4 @@ class Schedule:
 
 
 def _find_configuration() -> Path:
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
+    return find_user_folder("CONFIG")

@@ -12,12 +12,13 @@ from kubernetes.client.exceptions import ApiException
 from chaos.faults.cutoff import CUTOFFS
 from chaos.faults.drain import DRAIN
 from chaos.faults.kinds import KINDS, FaultKind
+from common.errors import CommandError
 from environments.model import Machine
 from existing.cluster.session import AnySession
 from provisioning.action import ActionFailed
 
 
-class HealFailed(Exception):
+class HealFailed(CommandError):
     """A fault could not be undone. It stays in the journal, and the message says how to undo it manually."""
 
 

@@ -19,6 +19,7 @@ from kubernetes import client
 from chaos.faults import hosts, scripts
 from chaos.faults.selection import suggest_names
 from common import background
+from common.errors import CommandError
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine
 from environments.placement import select_managed
@@ -41,7 +42,7 @@ COMMAND_TIMEOUT_S = 30
 ONLY_BUILT = "this fault is only for targets that haproof builds"
 
 
-class NoSuchFault(Exception):
+class NoSuchFault(CommandError):
     """No fault has this name; the message suggests similar ones."""
 
 

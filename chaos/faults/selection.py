@@ -5,6 +5,7 @@ import random
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
+from common.errors import CommandError
 from environments.model import Environment, Machine
 from environments.placement import Placement, list_weak_points, place_machines, select_managed
 from environments.roles import ROLES, Role
@@ -12,7 +13,7 @@ from environments.roles import ROLES, Role
 HOST = "hypervisor"  # selects all machines of one host
 
 
-class NoSuchTarget(Exception):
+class NoSuchTarget(CommandError):
     """No machine matches the selector; the message suggests similar names."""
 
 

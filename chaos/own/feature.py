@@ -21,6 +21,7 @@ from gherkin.token_matcher import TokenMatcher
 from chaos.faults.selection import suggest_names
 from chaos.own.keywords import ENGLISH, HEADINGS, STEPS, Keywords, guess_keywords
 from chaos.own.tags import looks_like_skip
+from common.errors import CommandError
 from common.text import escape_line
 
 FILE_MAX_BYTES = 2**18
@@ -43,7 +44,7 @@ class Place:
         return escape_line(f"{self.file}:{self.line}{examples}")
 
 
-class FeatureInvalid(Exception):
+class FeatureInvalid(CommandError):
     """A feature file has an error. The message is `file:line: what is wrong; what to write`."""
 
     def __init__(self, place: Place, message: str) -> None:

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Literal, TextIO, TypeVar
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from chaos.part_state import NO_RESPONSE as NO_RESPONSE  # noqa: PLC0414 - records have it
+from common.errors import CommandError
 from common.formats import Versioned
 
 CPU_TIME = "CPU time"  # subject of the state of this computer in records without Pressure
@@ -41,7 +42,7 @@ ItemType = Annotated[str, Field(validation_alias=AliasChoices("item_type", "sort
 FaultEventStep = Literal["inject", "injected", "heal", "healed"]
 
 
-class HistoryError(Exception):
+class HistoryError(CommandError):
     """A record cannot be written or read; the message names the file, the line and the reason."""
 
 
