@@ -14,8 +14,9 @@ from certificate.output.evidence import make_private
 from certificate.output.redaction import Redactor
 from certificate.record import SlowerFigure
 from certificate.versions import LIBRARIES, UNKNOWN, list_components
-from chaos.evaluation.report import VERDICT
+from chaos.evaluation.report import PAGE, PICTURE, VERDICT
 from common import background
+from common.digests import list_digests
 from common.verdict import Verdict
 from environments.load import EnvironmentInvalid, find_environment
 from environments.text import FileUnreadable
@@ -48,6 +49,7 @@ def keep(folder: Path, tested: Setup) -> Sequence[SlowerFigure]:
 
     Returns those that are slower than before; raises OSError.
     """
+    tested = tested.model_copy(update={"files": list_digests(folder / name for name in (VERDICT, PICTURE, PAGE))})
     (folder / setup.FILE).write_text(tested.model_dump_json(indent=2) + "\n", encoding="utf-8")
     verdict, slower = json.loads((folder / VERDICT).read_text()), tuple[SlowerFigure, ...]()
     try:

@@ -2,9 +2,11 @@
 
 import math
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 SECONDS, MILLISECONDS, PERCENT, RATE, COUNT, INCIDENTS = "s", "ms", "%", "visitors/s", "count", "incidents"
+SLOWEST_PAGE, SHOPPERS_WAIT = "slowest page, s", "longest wait of shoppers, s"
+ALL_ROUNDS = "site down or with errors in all rounds, s"
 
 
 @dataclass(frozen=True)
@@ -41,22 +43,29 @@ NOISE = {
     MILLISECONDS: Noise(5.0, 0.15, margin=20.0),
     PERCENT: Noise(0.2, 0.15, margin=1.0),
     RATE: Noise(0.1, 0.08, margin=0.5, margin_share=0.25, more_is_better=True),  # a search ends within 15 %
-    COUNT: Noise(3.0, 0.5, margin=10.0, margin_share=1.0),  # it depends on the phase of a checkpoint
+    COUNT: Noise(3.0, 0.5, margin=10.0, margin_share=1.0, is_never_expected=True),  # by the phase of a checkpoint
     INCIDENTS: Noise(0.25, 0.0, margin=1.0, is_never_expected=True),
 }
 # Durations that vary more, by a pattern of their names.
 WIDER = {
     # An editor's request meets the lost part or not, and then hangs for up to a minute.
-    r": write/(post|upload) away": Noise(15.0, 0.1, margin=20.0),
+    rf": write/(post|upload) away|: {SHOPPERS_WAIT}": Noise(15.0, 0.1, margin=20.0),
     # Machines boot, and containers that start too early wait for 10, 20 or 40 s.
-    r": whole again|-off: |\(RTO\)": Noise(5.0, 0.25, margin=20.0),
+    rf": whole again|-off: |\(RTO\)|: {ALL_ROUNDS}": Noise(5.0, 0.25, margin=20.0),
     # One probe a second: chance decides how many fail in a row.
     r": (page/\w+|public/patient) away": Noise(3.0, 0.15, margin=8.0),
+    # A page meets the lost part or not, and counts as failed after 10 s.
+    rf": {SLOWEST_PAGE}": Noise(3.0, 0.15, margin=8.0),
 }
 
 
-def get_noise(name: str) -> Noise:
-    """The noise of a figure such as `worker-power: whole again, s`."""
+def get_noise(name: str, requests: float = 0) -> Noise:
+    """The noise of a figure such as `worker-power: whole again, s`; with `requests`, of one that is from so many."""
     unit = name.rpartition(", ")[2]
     wider = (noise for pattern, noise in WIDER.items() if unit == SECONDS and re.search(pattern, name))
-    return next(wider, NOISE.get(unit, UNKNOWN_NOISE))
+    noise = next(wider, NOISE.get(unit, UNKNOWN_NOISE))
+    if requests and unit == PERCENT:  # the binomial error at 0.6 %; and one failed request is never a trend
+        return replace(noise, fixed=math.hypot(noise.fixed, 8 / math.sqrt(requests), 40 / requests))
+    if requests:  # the standard error of a p95, if the logarithms of the times have a deviation of 0.7
+        return replace(noise, share=math.hypot(noise.share, 1.5 / math.sqrt(requests)))
+    return noise

@@ -15,11 +15,15 @@ FILE = "setup.json"  # in the folder of a drill that no certificate has
 
 
 class Setup(Versioned):
-    """The digest and the settings of the file, as in a certificate, and versions by component; empty if unknown."""
+    """The digest and the settings of the file, as in a certificate, and versions by component; empty if unknown.
+
+    `files` has the digests of a drill's reports.
+    """
 
     sha256: str = ""
     settings: Mapping[str, str] = {}
     versions: Mapping[str, str] = {}
+    files: Mapping[str, str] = {}
 
     @classmethod
     def of_file(cls, path: Path, redactor: Redactor) -> "Setup":

@@ -2,7 +2,7 @@
 
 import math
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache
@@ -25,6 +25,7 @@ class Result(StrEnum):
     """What a comparison says about a figure, the worst first."""
 
     WORSE = "worse"
+    FAILED = "failed"  # of a whole comparison: a later run has failed, whatever the earlier ones did
     MAY_BE_WORSE = "may be worse"
     NOT_COMPARABLE = "not comparable"
     UNDECIDED = "undecided"
@@ -120,11 +121,15 @@ class Series:
         return _compute_t(confidence, degrees + noise.weight + 2 * more) * error
 
 
-def compare_series(before: Mapping[str, Sequence[float]], after: Mapping[str, Sequence[float]]) -> dict[str, Series]:
+def compare_series(
+    before: Mapping[str, Sequence[float]],
+    after: Mapping[str, Sequence[float]],
+    find_noise: Callable[[str], Noise] = get_noise,
+) -> dict[str, Series]:
     """Compare the figures that have values on both sides; by name. One that never varies cannot be far off."""
     names = [name for name, values in after.items() if values and before.get(name)]
     varying = sum(len({*before[name], *after[name]}) > 1 for name in names)
-    return {name: Series(before[name], after[name], get_noise(name), max(1, varying)) for name in names}
+    return {name: Series(before[name], after[name], find_noise(name), max(1, varying)) for name in names}
 
 
 def compare_figures(values: Mapping[str, float], earlier: Mapping[str, Sequence[float]]) -> dict[str, Effect]:

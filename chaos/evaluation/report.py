@@ -24,6 +24,7 @@ from chaos.record.help import read_help
 from chaos.record.history import LOGS, PREDICTION, History, StateChange
 from chaos.record.rates import RATES
 from chaos.record.scenario import read_scenario
+from common.digests import FILES, list_digests
 from common.formats import FORMAT
 from common.verdict import Verdict
 
@@ -39,7 +40,7 @@ def write_report(folder: Path) -> DrillResult:
     """
     history = History.read(folder)
     result = evaluate_record(history)
-    verdict = build_verdict(history, result)
+    verdict = build_verdict(history, result) | {FILES: list_digests(folder.glob("*.jsonl"))}
     (folder / VERDICT).write_text(json.dumps(verdict, indent=2) + "\n")
     (folder / PICTURE).write_text(render_svg(history, result), encoding="utf-8")
     (folder / PAGE).write_text(page.render_drill(verdict, folder / PICTURE), encoding="utf-8")

@@ -5,7 +5,7 @@ import re
 import statistics
 import textwrap
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from datetime import UTC, datetime
 
@@ -16,59 +16,64 @@ from certificate.output.junit import Case, render_cases
 from common.formats import FORMAT
 from common.text import escape_line, limit_list
 from common.verdict import Finding, Verdict
-from haproof.compare.comparison import Change, Comparison, Row
-from haproof.compare.runs import Run
+from haproof.compare.comparison import Comparison, Row, list_values
+from haproof.compare.runs import Figure, Run
 
-WIDTH, CHANGES_MAX, VALUE_LENGTH_MAX = 80, 30, 200
+WIDTH, NAME_WIDTH, CHANGES_MAX, ITEMS_MAX, VALUE_LENGTH_MAX = 80, 44, 30, 10, 200
+SUITE = "haproof compare"
 HEADLINES = {
     Result.WORSE: "Worse",
+    Result.FAILED: "Failed after the change",
     Result.MAY_BE_WORSE: "May be worse",
     Result.NOT_COMPARABLE: "Not comparable",
     Result.UNDECIDED: "Undecided",
     Result.BETTER: "Better",
     Result.SAME: "No change was found",
 }
+# Of a whole comparison. A single figure that is undecided is skipped, as it does not change the exit code.
+VERDICTS = {
+    Result.WORSE: Verdict.REFUTED,
+    Result.FAILED: Verdict.REFUTED,
+    Result.MAY_BE_WORSE: Verdict.INCONCLUSIVE,
+    Result.NOT_COMPARABLE: Verdict.INCONCLUSIVE,
+    Result.UNDECIDED: Verdict.INCONCLUSIVE,
+    Result.BETTER: Verdict.PROVEN,
+    Result.SAME: Verdict.PROVEN,
+}
 
 
-def format_text(comparison: Comparison) -> str:
-    """The changes, the figures by their drill, and the result."""
-    lines = [f"Before: {_count_runs(comparison.before)}", f"After: {_count_runs(comparison.after)}"]
-    for part, changes in comparison.changes.items():
-        lines.append(f"{part.capitalize()}:{_summarize_changes(changes)}")
-        texts = [f"{change.name}: {_join(change.before)} -> {_join(change.after)}" for change in changes or ()]
-        lines += [_wrap(text, "  ") for text in limit_list(texts, CHANGES_MAX)]
+def format_text(comparison: Comparison, *, show_all: bool = False) -> str:
+    """The answer, then the figures that differ, what has failed or is in doubt, and the changes."""
+    blocks = [[f"{HEADLINES[comparison.result]}.", *map(_wrap, _summarize(comparison, show_all))]]
     groups: dict[str, list[Row]] = {}
-    for row in _list_shown(comparison):
+    for row in _list_shown(comparison, show_all):
         groups.setdefault(_split_name(row)[0], []).append(row)
-    if groups:
-        lines += ["", f"{'':<47}{'before':>8}{'after':>8}"]
+    table = [f"{'':<{NAME_WIDTH}}{'before':>10}{'after':>10}"] if groups else []
     for group, rows in groups.items():
-        lines.append(_wrap(group))
-        reasons = list(dict.fromkeys(row.reason for row in rows))
+        table.append(_wrap(group))
         for row in rows:
-            *first, last = _wrap(_split_name(row)[1], "  ", 47).splitlines()
-            lines += [*first, f"{last:<47}{_mean(row.before):>8}{_mean(row.after):>8}  {row.result}"]
-            lines += [_wrap(row.reason, "    ")] if row.reason and len(reasons) > 1 else []
-        lines += [_wrap(reasons[0], "    ")] if len(reasons) == 1 and reasons[0] else []
-    return "\n".join([*lines, "", *map(_wrap, [*comparison.notes, *_conclude(comparison)])])
+            *first, last = _wrap(_split_name(row)[1], "  ", NAME_WIDTH).splitlines()
+            table += [*first, f"{last:<{NAME_WIDTH}}{_mean(row.before):>10}{_mean(row.after):>10}  {row.result}"]
+            table += [_wrap(row.reason, "    ")] if row.reason else []
+    blocks.append(table)
+    for title, items in _list_sections(comparison, show_all):
+        blocks.append([_wrap(f"{title}:"), *(_wrap(item, "  ") for item in items)])
+    return "\n\n".join("\n".join(lines) for lines in blocks if lines)
 
 
-def format_markdown(comparison: Comparison) -> str:
-    """The result first. All that comes from a run is code, in which no text is markup or mentions anybody."""
-    headline, *others = _conclude(comparison)
-    runs = f"Before: {_count_runs(comparison.before)}. After: {_count_runs(comparison.after)}."
-    lines = [f"## haproof: {headline}", " ".join([runs, *others]), ""]
-    for part, changes in comparison.changes.items():
-        lines.append(f"- {part.capitalize()}:{_summarize_changes(changes)}")
-        texts = [f"{_code(one.name)}: {_code(_join(one.before))} → {_code(_join(one.after))}" for one in changes or ()]
-        lines += [f"  - {text}" for text in limit_list(texts, CHANGES_MAX)]
-    lines += [f"- {_code(note)}" for note in comparison.notes]
-    shown = sorted(_list_shown(comparison), key=lambda row: list(Result).index(row.result))
-    if differing := [row for row in shown if row.result is not Result.SAME]:
-        lines += ["", *_format_table(differing)]
-    if same := [row for row in shown if row.result is Result.SAME]:
-        lines += ["", "<details><summary>The same</summary>", "", *_format_table(same), "", "</details>"]
+def format_markdown(comparison: Comparison, *, show_all: bool = False) -> str:
+    """The same as the text. All that comes from a run is code, in which no text is markup or mentions anybody."""
+    lines = [f"## haproof: {HEADLINES[comparison.result]}.", " ".join(_summarize(comparison, show_all))]
+    if rows := _list_shown(comparison, show_all):
+        lines += ["", *_format_table(rows)]
+    for title, items in _list_sections(comparison, show_all, _code):
+        lines += ["", f"{title}:", *(f"- {item}" for item in items)]
     return "\n".join(lines)
+
+
+def format_markdown_error(message: str) -> str:
+    """In place of a comparison."""
+    return f"## haproof: Error.\nNothing was compared: {_code(message)}"
 
 
 def format_json(comparison: Comparison) -> str:
@@ -76,8 +81,9 @@ def format_json(comparison: Comparison) -> str:
     figures = [
         {
             "name": row.name,
-            "before": row.before,
-            "after": row.after,
+            "before": list_values(row.before),
+            "after": list_values(row.after),
+            "at_least": {"before": _is_bound(row.before), "after": _is_bound(row.after)},
             "result": row.result,
             "reason": row.reason,
             "effect": row.series and asdict(row.series.effect),
@@ -90,6 +96,8 @@ def format_json(comparison: Comparison) -> str:
         {
             "format": FORMAT,
             "result": comparison.result,
+            "failures": comparison.failures,
+            "doubts": comparison.doubts,
             "more_runs": comparison.more_runs,
             "before": [str(run.folder) for run in comparison.before],
             "after": [str(run.folder) for run in comparison.after],
@@ -101,38 +109,69 @@ def format_json(comparison: Comparison) -> str:
 
 
 def format_junit(comparison: Comparison) -> str:
-    """A test case for each figure, in the class of its drill."""
+    """A test case for the answer, for each failure and doubt, and for each figure in the class of its drill."""
+    cases = [Case(SUITE, "result", Finding(VERDICTS[comparison.result], comparison.result))]
+    cases += [Case("failed", text, Finding(Verdict.REFUTED, text)) for text in comparison.failures]
+    cases += [Case("in doubt", text, Finding(Verdict.INCONCLUSIVE, text)) for text in comparison.doubts]
+    for row in comparison.rows:
+        verdict = Verdict.NOT_TESTED if row.result is Result.UNDECIDED else VERDICTS[row.result]
+        reason = row.reason or f"{_mean(row.before)} -> {_mean(row.after)}"
+        cases.append(Case(*_split_name(row), Finding(verdict, f"{row.result}: {reason}")))
+    return render_cases(SUITE, datetime.now(UTC), cases).decode()
 
-    def judge(row: Row) -> Finding:
-        known = {Result.WORSE: Verdict.REFUTED, Result.SAME: Verdict.PROVEN, Result.BETTER: Verdict.PROVEN}
-        verdict = known.get(row.result, Verdict.INCONCLUSIVE if row.is_open else Verdict.NOT_TESTED)
-        return Finding(verdict, f"{row.result}: {row.reason or f'{_mean(row.before)} -> {_mean(row.after)}'}")
 
-    cases = [Case(*_split_name(row), judge(row)) for row in comparison.rows]
-    return render_cases("haproof compare", datetime.now(UTC), cases).decode()
+def format_junit_error(message: str) -> str:
+    """In place of a comparison."""
+    case = Case(SUITE, "result", Finding(Verdict.INCONCLUSIVE, message))
+    return render_cases(SUITE, datetime.now(UTC), [case]).decode()
 
 
-def _conclude(comparison: Comparison) -> Iterator[str]:
+def _summarize(comparison: Comparison, show_all: bool) -> Iterator[str]:
+    """The sentences below the answer."""
+    yield f"Before: {_count_runs(comparison.before)}. After: {_count_runs(comparison.after)}."
     counts = [f"{len(rows)} {result}" for result in Result if (rows := comparison.select(result))]
-    yield f"{HEADLINES[comparison.result]}."
-    hidden = len(comparison.rows) - len(_list_shown(comparison))
-    zeros = f" Not shown: {hidden} that {'is' if hidden == 1 else 'are'} 0 in all runs." if hidden else ""
-    yield f"Figures: {', '.join(counts) or 'none'}.{zeros}"
-    if comparison.result is not Result.WORSE and comparison.select(*DOUBTS):
+    has_more = not show_all and len(_list_shown(comparison, False)) < len(comparison.rows)
+    yield f"Figures: {', '.join(counts) or 'none'}.{' --all lists them.' * has_more}"
+    same = ", ".join(part for part, changes in comparison.changes.items() if changes is not None and not changes)
+    unknown = ", ".join(part for part, changes in comparison.changes.items() if changes is None)
+    if sentences := [f"No difference in: {same}."] * bool(same) + [f"Not kept by these runs: {unknown}."] * bool(
+        unknown
+    ):
+        yield " ".join(sentences)
+    if comparison.result not in (Result.WORSE, Result.FAILED, Result.NOT_COMPARABLE):
         if more := comparison.more_runs:
             yield f"About {more} more run{'s' * (more > 1)} on each side would settle the doubt."
-        else:
+        elif more is None:
             yield f"Even {MORE_RUNS_MAX} more runs on each side would not settle the doubt."
 
 
-def _list_shown(comparison: Comparison) -> list[Row]:
-    """Without zeros that are the same, or that belong to a drill which a shown figure says is not comparable."""
-    named = {_split_name(row)[0] for row in comparison.select(Result.NOT_COMPARABLE) if any([*row.before, *row.after])}
-    return [
-        row
-        for row in comparison.rows
-        if any([*row.before, *row.after]) or not (row.series or _split_name(row)[0] in named)
-    ]
+def _list_shown(comparison: Comparison, show_all: bool) -> list[Row]:
+    """The rows of the table, the worst first. By default, figures without a comparison are in a section instead."""
+    rows = [row for row in comparison.rows if show_all or (row.series and row.result is not Result.SAME)]
+    return sorted(rows, key=lambda row: list(Result).index(row.result))
+
+
+def _list_sections(
+    comparison: Comparison, show_all: bool, quote: Callable[[str], str] = str
+) -> Iterator[tuple[str, Sequence[str]]]:
+    """The titles and items of the lists below the table; `quote` is for all text that comes from a run."""
+    problems = {"Failed": comparison.failures, "In doubt": comparison.doubts}
+    for row in (row for row in comparison.rows if not (show_all or row.series)):
+        problems.setdefault(f"{row.result.capitalize()}, {row.reason}", []).append(_name_briefly(row, comparison))
+    sections = [(title, [*map(quote, dict.fromkeys(texts))], ITEMS_MAX) for title, texts in problems.items()]
+    for part, changes in comparison.changes.items():
+        items = [f"{quote(one.name)}: {quote(_join(one.before))} -> {quote(_join(one.after))}" for one in changes or ()]
+        sections.append((part.capitalize(), items, CHANGES_MAX))
+    for title, items, count_max in [*sections, ("Notes", [*map(quote, comparison.notes)], ITEMS_MAX)]:
+        if items:
+            yield title, items if show_all else limit_list(items, count_max)
+
+
+def _name_briefly(row: Row, comparison: Comparison) -> str:
+    """Only the name of the drill or test, if all its figures lack a comparison for the same reason."""
+    group, name = _split_name(row)
+    is_alike = all(one.reason == row.reason for one in comparison.rows if one.name.startswith(f"{group}: "))
+    return group if is_alike and row.name.startswith(f"{group}: ") else f"{group}: {name}"
 
 
 def _format_table(rows: Sequence[Row]) -> Iterator[str]:
@@ -152,16 +191,16 @@ def _split_name(row: Row) -> tuple[str, str]:
     return group or "site", "share of runs that failed" if name == "failed" else name
 
 
-def _summarize_changes(changes: Sequence[Change] | None) -> str:
-    return " unknown, not kept by these runs" if changes is None else "" if changes else " no difference found"
-
-
 def _count_runs(runs: Sequence[Run]) -> str:
     return ", ".join(f"{count} {kind}{'s' * (count > 1)}" for kind, count in Counter(run.kind for run in runs).items())
 
 
-def _mean(values: Sequence[float]) -> str:
-    return f"{statistics.fmean(values):.1f}" if values else "-"
+def _is_bound(figures: Sequence[Figure]) -> bool:
+    return any(figure.is_bound for figure in figures)
+
+
+def _mean(figures: Sequence[Figure]) -> str:
+    return f"{'>=' * _is_bound(figures)}{statistics.fmean(list_values(figures)):.1f}" if figures else "-"
 
 
 def _join(values: Sequence[str]) -> str:

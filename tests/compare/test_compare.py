@@ -95,14 +95,15 @@ def test_longer_grace_period_is_worse_and_named(drill):
     result = invoke("compare", "before", "after", "--markdown=summary.md", "--junit=junit.xml")
     lines = result.stdout.splitlines()
     assert '<failure message="worse: ' in Path("junit.xml").read_text()
-    assert (result.exit_code, lines[-2], max(map(len, lines)) <= 80) == (1, "Worse.", True)
-    assert lines[:8] == [
-        "Before: 3 drills",
-        "After: 3 drills",
+    assert (result.exit_code, max(map(len, lines)) <= 80) == (1, True)
+    assert lines[:2] == ["Worse.", "Before: 3 drills. After: 3 drills."]
+    assert lines[-8:] == [
         "File:",
         '  kubernetes.controller_manager.node-monitor-grace-period: not set -> "80s"',
+        "",
         "Versions:",
         "  kubelet: v1.30.1 -> v1.30.2",
+        "",
         "Timers:",
         "  node-monitor-grace-period: 40 s -> 80 s",
     ]
@@ -242,7 +243,7 @@ def copy_capacity(folder, factor=1.0, misses="p95 is too high", **header):
         ({}, 0, "the same"),
         ({"factor": 0.5}, 1, "worse"),
         ({"factor": 2}, 0, "better"),
-        ({"factor": 0.5, "misses": ""}, 3, "not comparable"),  # the search has not reached the limit
+        ({"factor": 0.5, "misses": ""}, 3, "not comparable"),  # at least 22.5 may be more than 40
         ({"objective": {"p95_ms": 1.0}}, 3, "not comparable"),
     ],
 )

@@ -1,0 +1,126 @@
+"""Reads a drill for a comparison."""
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from certificate.history import setup
+from certificate.history.archive import TESTED
+from certificate.history.figures import collect_drill_figures
+from certificate.history.noise import ALL_ROUNDS, COUNT, INCIDENTS, SHOPPERS_WAIT, SLOWEST_PAGE
+from certificate.history.setup import Setup
+from certificate.impact import Impact
+from certificate.output.page import VERDICT
+from certificate.waits import SHOPPERS
+from certificate.writes import describe_writes
+from chaos.record import history
+from chaos.timers import SETTINGS, TIMERS
+from common.digests import FILES, find_damaged
+from common.formats import explain_newer
+from common.verdict import Verdict
+from haproof.compare.runs import FAILED, OUTAGE, Gap, Run, RunsUnreadable
+
+WRITES = {
+    f"writes lost or damaged, {INCIDENTS}": ("lost", "corrupted", "duplicated", "oversold"),
+    f"writes lost after the last checkpoint, {COUNT}": ("unsaved",),
+}
+
+
+def read_drill(folder: Path) -> Run:
+    """A drill that no certificate has, with its setup."""
+    run, digests = read_result(folder)
+    try:
+        run.setup = Setup.model_validate_json((folder / setup.FILE).read_bytes())
+    except FileNotFoundError:
+        pass  # only `chaos run` writes it
+    except ValueError:
+        run.add_damage([setup.FILE])
+    # Without `digests`, the figures are from the record, and not from the verdict.
+    reports = {name: digest for name, digest in run.setup.files.items() if digests or name != VERDICT}
+    run.add_damage(find_damaged(folder, {**digests, **reports}), VERDICT)
+    return run
+
+
+def read_result(folder: Path) -> tuple[Run, Mapping[str, str]]:
+    """From the drill's verdict, with the digests of the record that this has. Without a verdict, from the record.
+
+    Raises RunsUnreadable, and the errors of a damaged record.
+    """
+    file = folder / VERDICT
+    if not file.exists():  # the drill was killed
+        return _evaluate(folder), {}
+    try:
+        verdict = json.loads(file.read_bytes())
+        if why := explain_newer(verdict.get("format")):
+            raise RunsUnreadable(f"{file} cannot be read: {why}")
+        run, digests = _convert_verdict(folder, verdict), dict(verdict.get(FILES, {}))
+    except (ValueError, LookupError, TypeError, AttributeError):
+        if not (folder / history.FILE).exists():
+            raise
+        run, digests = _evaluate(folder), {}
+        run.gaps.append(Gap(f"{file} is damaged, so the figures are from the record; delete that file to accept them"))
+    return run, digests
+
+
+def _evaluate(folder: Path) -> Run:
+    from chaos.evaluation.drill import evaluate_record  # these imports take longer than most comparisons
+    from chaos.evaluation.report import build_verdict
+
+    record = history.History.read(folder)
+    return _convert_verdict(folder, build_verdict(record, evaluate_record(record)))
+
+
+def _convert_verdict(folder: Path, verdict: Mapping[str, Any]) -> Run:
+    drill, result = verdict["drill"], Verdict(verdict["verdict"])
+    run = Run(folder, "drill", str(verdict["environment"]), timers=_read_timers(folder))
+    figures = {f"{drill}: {FAILED}": float(result is Verdict.REFUTED)} if result in TESTED else {}
+    if result is Verdict.PROVEN or verdict["redundant_s"] is not None:  # otherwise its outages are cut short
+        layers = {
+            name: layer
+            for name, layer in verdict["layers"].items()
+            if Verdict(layer["verdict"]) in TESTED and all(outage.get("over", True) for outage in layer["outages"])
+        }
+        # What visitors noticed is known only if each of their services was measured.
+        unknown = {} if result in TESTED else {"visitors": None, "redundant_s": None}
+        figures |= collect_drill_figures({**verdict, "layers": layers, **unknown})
+        figures |= {} if unknown else {f"{drill}: {name}": value for name, value in _collect_delays(verdict)}
+    writes = verdict.get("writes", {}).values()
+    is_checked = writes and all(one.get("checked", result is Verdict.PROVEN) for one in writes)
+    for name, keys in WRITES.items():
+        if (count := sum(len(one.get(key, ())) for one in writes for key in keys)) or is_checked:
+            figures[f"{drill}: {name}"] = count
+    conditions = {"scenario": verdict.get("scenario", ""), "faults": sorted({f["fault"] for f in verdict["faults"]})}
+    if drill.startswith("schedule-"):  # such a name has only the seed
+        conditions["faults"] = verdict["command"].partition("chaos ")[2].partition(" --env")[0]
+    run.add(figures, conditions, drill)
+    # Which services have a limit depends on the machine that the fault hits.
+    run.exempt = {f"{drill}: {name}{OUTAGE}" for name, layer in verdict["layers"].items() if layer["allowed_s"] is None}
+    lost = describe_writes(verdict)
+    if result is Verdict.REFUTED or lost:
+        run.failures.append(f"{drill} in {folder}: {lost or verdict['reason']}")
+    if result not in TESTED:
+        run.gaps.append(Gap(f"{drill} in {folder} is {result}: {verdict['reason']}", drill))
+    return run
+
+
+def _collect_delays(verdict: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
+    """What the longest outage does not show: pages that load slowly, the other rounds, and the waits of shoppers."""
+    if (impact := Impact.read(verdict)) and impact.worst:
+        yield SLOWEST_PAGE, max(loss.slow_s for loss in (impact.public, impact.inside) if loss)
+    losses = [one.get("loss") for one in verdict.get("rounds", ())]
+    if len(losses) > 1 and all(losses):
+        yield ALL_ROUNDS, sum(loss["down_s"] + loss["partial_s"] for loss in losses)
+    if waits_s := [wait["seconds"] for wait in verdict.get("waits", ()) if wait["people"] == SHOPPERS]:
+        yield SHOPPERS_WAIT, max(waits_s)
+
+
+def _read_timers(folder: Path) -> dict[str, str]:
+    """By the names of their settings. The record's other lines are not parsed: it has tens of thousands."""
+    if not (folder / history.FILE).exists():
+        return {}
+    with (folder / history.FILE).open("rb") as lines:
+        line = next((line for line in lines if re.search(rf'"subject": ?"{TIMERS}"'.encode(), line)), None)
+    pairs = re.findall(r"(\w+) ([\d.]+)", json.loads(line)["state"] if line else "")
+    return {SETTINGS.get(name, name.replace("_", " ")): f"{value} s" for name, value in pairs}

@@ -1,0 +1,98 @@
+"""Finds the certificates, drills and load tests in a folder, also those that never got their result."""
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from certificate import record as certificate_record
+from certificate.output import attestation
+from certificate.output.page import VERDICT
+from certificate.record import CertificateUnreadable
+from chaos.record import history
+from chaos.record.history import HistoryError
+from common.errors import describe_error
+from haproof.compare.certificates import read_certificate
+from haproof.compare.drills import read_drill
+from haproof.compare.runs import Gap, Run, RunsUnreadable
+from load.capacity import result as capacity_result
+from load.results import record as load_record
+from load.results.record import RecordError
+
+OWN_FILES = (certificate_record.FILE, VERDICT, history.FILE, capacity_result.FILE, load_record.FILE, "report.json")
+# Without one of OWN_FILES, these are the remains of a run that was killed, or has lost its result.
+REMAINS = (attestation.FILE, "logs/[0-9][0-9][0-9]-*.txt", "probes.jsonl", "timeline.svg", "seconds.csv", "trials.csv")
+UNFINISHED = "unfinished run"
+
+
+def find_runs(path: Path) -> list[Run]:
+    """The run in a folder, and all runs below it; raises RunsUnreadable. A run's own file stands for its folder."""
+    folder = path.parent if path.name in OWN_FILES and os.path.isfile(path) else path
+    if not os.path.isdir(folder):
+        raise RunsUnreadable(f"{path} is no folder; expected one with certificates, drills or load tests")
+    if runs := list(_walk(folder, set())):
+        return runs
+    raise RunsUnreadable(f"{path} has no certificate, drill or load test")
+
+
+def _walk(folder: Path, seen: set[Path]) -> Iterator[Run]:
+    """Links are followed, and each folder counts once, such as the one behind `latest`."""
+    with _reading(folder):
+        if folder.resolve() in seen:
+            return
+        seen.add(folder.resolve())
+        run, has_own_folders = _read(folder)
+        entries = [] if has_own_folders else sorted(folder.iterdir(), key=lambda one: (one.is_symlink(), one))
+        lost = [one for one in entries if one.is_symlink() and not one.exists()]
+        inner = [one for one in entries if one.is_dir()]
+        empty = [one for one in inner if not any(one.iterdir())]
+    runs = [found for one in inner for found in _walk(one, seen)]
+    yield from ([run] if run else []) + runs
+    yield from (_create_unfinished(link, "is a link to nothing") for link in lost)
+    if any(one.folder.parent == folder for one in runs):
+        yield from (_create_unfinished(one, "is empty") for one in empty)
+
+
+def _read(folder: Path) -> tuple[Run | None, bool]:
+    """The run in a folder, and whether the folders below belong to that."""
+    if (folder / certificate_record.FILE).exists():
+        return read_certificate(folder), True
+    if (folder / VERDICT).exists() or (folder / history.FILE).exists():
+        return read_drill(folder), False
+    is_search = (folder / capacity_result.FILE).exists()
+    if is_search or (folder / load_record.FILE).exists():
+        from haproof.compare import loads  # it imports the charts
+
+        return loads.read_capacity(folder) if is_search else loads.read_load_test(folder), is_search
+    if _has_trials(folder):
+        return _create_unfinished(folder, "has the trials of a capacity search, but no result"), True
+    is_certification = re.fullmatch(r"\d{8}T\d{6}Z", folder.name) and any(folder.glob(f"drills/*/{history.FILE}"))
+    if is_certification or any(any(folder.glob(pattern)) for pattern in REMAINS):
+        return _create_unfinished(folder, "has files of a run, but no result"), False
+    return None, False
+
+
+def _has_trials(folder: Path) -> bool:
+    records = sorted(folder.glob(f"[0-9][0-9]/{load_record.FILE}"))
+    return bool(records) and (
+        re.fullmatch(r"capacity-\d{8}T\d{6}Z", folder.name) is not None
+        or re.search(r"\bload capacity\b", load_record.read_header(records[0].parent).command) is not None
+    )
+
+
+def _create_unfinished(folder: Path, problem: str) -> Run:
+    return Run(folder, UNFINISHED, gaps=[Gap(f"{folder} {problem}")])
+
+
+@contextmanager
+def _reading(folder: Path) -> Iterator[None]:
+    try:
+        yield
+    except (RunsUnreadable, CertificateUnreadable, HistoryError, RecordError, OSError) as error:
+        raise RunsUnreadable(describe_error(error)) from error
+    except Exception as error:  # the libraries have many errors for damaged data
+        reason = f"{type(error).__name__}: {describe_error(error).splitlines()[0]}"
+        raise RunsUnreadable(
+            f"{folder} has a result that is damaged ({reason}); remove that folder, and repeat the run"
+        ) from error
