@@ -2,11 +2,12 @@
 
 import math
 import re
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 SECONDS, MILLISECONDS, PERCENT, RATE, COUNT, INCIDENTS = "s", "ms", "%", "visitors/s", "count", "incidents"
 SLOWEST_PAGE, SHOPPERS_WAIT = "slowest page, s", "longest wait of shoppers, s"
 ALL_ROUNDS = "site down or with errors in all rounds, s"
+LOG_SPREAD_USUAL, LOG_SPREAD_MAX = 0.7, 1.5  # standard deviations of the logarithms of response times
 
 
 @dataclass(frozen=True)
@@ -59,13 +60,24 @@ WIDER = {
 }
 
 
-def get_noise(name: str, requests: float = 0) -> Noise:
-    """The noise of a figure such as `worker-power: whole again, s`; with `requests`, of one that is from so many."""
+def get_noise(name: str) -> Noise:
+    """The noise of a figure such as `worker-power: whole again, s`."""
     unit = name.rpartition(", ")[2]
     wider = (noise for pattern, noise in WIDER.items() if unit == SECONDS and re.search(pattern, name))
-    noise = next(wider, NOISE.get(unit, UNKNOWN_NOISE))
-    if requests and unit == PERCENT:  # the binomial error at 0.6 %; and one failed request is never a trend
-        return replace(noise, fixed=math.hypot(noise.fixed, 8 / math.sqrt(requests), 40 / requests))
-    if requests:  # the standard error of a p95, if the logarithms of the times have a deviation of 0.7
-        return replace(noise, share=math.hypot(noise.share, 1.5 / math.sqrt(requests)))
-    return noise
+    return next(wider, NOISE.get(unit, UNKNOWN_NOISE))
+
+
+def estimate_time_error(median: float, p95: float, requests: int) -> float:
+    """What a limited number of requests adds to the deviation of their percentiles, as a share of these.
+
+    Response times are about lognormal. Their spread is averaged with a usual one, which has the weight of ten requests.
+    The error is skewed, so four times the result reach as far as five standard errors of the p95's logarithm.
+    """
+    spread = min(math.log(p95 / median) / 1.645, LOG_SPREAD_MAX)
+    spread = math.sqrt((requests * spread**2 + 10 * LOG_SPREAD_USUAL**2) / (requests + 10))
+    return math.expm1(5 * 2.1 * spread / math.sqrt(requests + 3)) / 4
+
+
+def estimate_failed_error(requests: int) -> float:
+    """The same for their failed share, in percent: the binomial error at 0.6 %, and one failure is never a trend."""
+    return math.hypot(8 / math.sqrt(requests), 40 / requests) if requests else 0.0

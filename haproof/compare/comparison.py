@@ -1,5 +1,6 @@
 """Compares two sets of runs: what differs between their targets, and each figure."""
 
+import math
 import statistics
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -139,7 +140,8 @@ def _is_spared(name: str, later: Sequence[Figure], before: Sequence[Run]) -> boo
 
 
 def _find_noise(row: Row) -> Noise:
-    return get_noise(row.name, statistics.fmean(figure.requests for figure in row.before))
+    noise, error = get_noise(row.name), statistics.fmean(figure.error for figure in row.before)
+    return replace(noise, fixed=math.hypot(noise.fixed, error))
 
 
 def _explain_difference(row: Row) -> str:

@@ -1,11 +1,12 @@
 """Reads a load test or a capacity search for a comparison."""
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
 
 from hdrh.histogram import HdrHistogram
 
-from certificate.history.noise import MILLISECONDS, PERCENT, RATE
+from certificate.history.noise import MILLISECONDS, PERCENT, RATE, estimate_failed_error, estimate_time_error
 from common.digests import FILES, find_damaged
 from haproof.compare.runs import Gap, Run
 from load.capacity import result as capacity_result
@@ -14,9 +15,9 @@ from load.capacity.result import CapacityResult, CapacitySearch
 from load.capacity.search import Phase
 from load.capacity.traffic import Traffic
 from load.results import record
-from load.results.objective import PERCENTILES, summarize_record
+from load.results.objective import PERCENTILES, KindSummary, summarize_record
 from load.results.record import VISIT, EventMark, RecordHeader, Second
-from load.results.report import DATA, MISSED, PAGE, describe_result, summarize_requests
+from load.results.report import DATA, MISSED, PAGE, RequestRow, describe_result, summarize_requests
 
 MEDIAN, P95 = f"median response time, {MILLISECONDS}", f"p95 of response times, {MILLISECONDS}"
 FAILED_SHARE = f"failed requests, {PERCENT}"
@@ -37,22 +38,26 @@ def read_load_test(folder: Path) -> Run:
         run.failures.append(f"the load test in {folder}: {result}")
     events = sorted({line.what for line in lines if isinstance(line, EventMark)})
     conditions = {**_describe_traffic(header), "rate or duration": header.segments, "events": events}
-
-    def add(name: str, percentiles_ms: dict[float, float], failed_share: float, requests: int = 0) -> None:
-        times_ms = {MEDIAN: percentiles_ms[50.0], P95: percentiles_ms[95.0]} if percentiles_ms else {}
-        values = {**times_ms, FAILED_SHARE: 100 * failed_share}
-        run.add({f"{name}: {what}": value for what, value in values.items()}, conditions, requests=requests)
-
-    add(run.kind, dict(summary.percentiles_ms), summary.failed_share)
-    for row in summarize_requests(lines):
-        if row.name != VISIT:
-            percentiles_ms = dict(zip(PERCENTILES, row.percentiles_ms, strict=True))
-            add(f"{run.kind}, {row.name}", percentiles_ms, row.failed / row.count, row.count)
-    # Only visits that broke off are in the record.
-    visits = summary.kinds.get(VISIT)
-    share, count = (visits.failed / visits.requests, visits.requests) if visits else (0.0, summary.visitors)
-    add(f"{run.kind}, whole visits", {}, share, count)
+    overall = {MEDIAN: summary.percentiles_ms[50.0], P95: summary.percentiles_ms[95.0]}
+    overall[FAILED_SHARE] = 100 * summary.failed_share
+    run.add({f"{run.kind}: {name}": value for name, value in overall.items()}, conditions)
+    for row in (row for row in summarize_requests(lines) if row.name != VISIT):
+        _add_kind(run, row, conditions)
+    visits = summary.kinds.get(VISIT, KindSummary(summary.visitors, 0, 0.0))  # absent if none broke off
+    broken = {f"{run.kind}: visits that broke off, {PERCENT}": 100 * visits.failed / max(1, visits.requests)}
+    run.add(broken, conditions, error=estimate_failed_error(visits.requests))
     return run
+
+
+def _add_kind(run: Run, row: RequestRow, conditions: Mapping[str, object]) -> None:
+    median_ms, p95_ms = (row.percentiles_ms[PERCENTILES.index(one)] for one in (50.0, 95.0))
+    share = estimate_time_error(median_ms, p95_ms, row.count)
+    for name, value, error in (
+        (MEDIAN, median_ms, share * median_ms),
+        (P95, p95_ms, share * p95_ms),
+        (FAILED_SHARE, 100 * row.failed / row.count, estimate_failed_error(row.count)),
+    ):
+        run.add({f"{run.kind}, {row.name}: {name}": value}, conditions, error=error, requests=row.count)
 
 
 def read_capacity(folder: Path) -> Run:

@@ -21,13 +21,15 @@ class RunsUnreadable(CommandError):
 class Figure:
     """A value that every run of `test` should have, and the `conditions` that those runs must share.
 
-    With `is_bound`, the true value is at least as good. `requests` is the size of its sample, if that can be small.
+    With `is_bound`, the true value is at least as good. `error` is the standard deviation that its own sample
+    adds to the known noise. `requests` is the size of that sample, for a kind of request that may be absent.
     """
 
     value: float
     test: str
     conditions: Mapping[str, object]
     is_bound: bool = False
+    error: float = 0.0
     requests: int = 0
 
 
@@ -68,13 +70,14 @@ class Run:
         test: str = "",
         *,
         is_bound: bool = False,
+        error: float = 0.0,
         requests: int = 0,
     ) -> None:
         """Add figures, by default of the test `kind`; raises ValueError for a value that nothing can have measured."""
         for name, value in values.items():
             if not 0 <= value < VALUE_MAX:
                 raise ValueError(f"{name} is {value}")
-            self.figures[name] = Figure(value, test or self.kind, conditions, is_bound, requests)
+            self.figures[name] = Figure(value, test or self.kind, conditions, is_bound, error, requests)
 
     def add_damage(self, names: Iterable[str], *sources: str) -> None:
         """Add files that differ from their digests. Figures come from `sources`, so no other run makes up for those."""
