@@ -215,17 +215,19 @@ def compare(
     as_json: Json = False,
     markdown: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write it to FILE, as Markdown.")] = None,
     junit: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write it to FILE, as JUnit XML.")] = None,
+    show_all: Annotated[bool, typer.Option("--all", help="Also show the figures that are the same.")] = False,
 ) -> None:
     """Say whether a change has made anything worse.
 
-    Lists what differs in the file, the versions and the timers. Then compares outages, lost writes, response times and
-    capacity, beyond their noise. Needs no target.
+    Compares outages, lost writes, response times and capacity, beyond their noise. Prints the answer, then what has
+    changed or is in doubt. Needs no target.
 
-    Exit codes: 0 nothing worse was found, 1 worse, 2 an error, 3 in doubt or not comparable.
+    Exit codes: 0 all was compared, and nothing is worse or has failed; 1 worse, or a later run has failed; 2 an error;
+    3 in doubt or not comparable.
     """
     from haproof.compare.command import run
 
-    raise typer.Exit(run(before, after, as_json=as_json, markdown=markdown, junit=junit))
+    raise typer.Exit(run(before, after, as_json=as_json, markdown=markdown, junit=junit, show_all=show_all))
 
 
 app.command()(status)

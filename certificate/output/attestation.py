@@ -3,7 +3,6 @@
 Format: in-toto attestation v1 with the test-result predicate v0.1; every file of the folder is one of its subjects.
 """
 
-import hashlib
 import json
 import os
 from collections.abc import Iterable, Mapping
@@ -30,6 +29,7 @@ from securesystemslib.signer import CryptoSigner, SSlibKey
 
 from certificate.record import Record
 from certificate.verdict import Outcome
+from common.digests import digest
 from common.errors import CommandError
 from common.folders import find_user_folder
 from common.verdict import Verdict
@@ -113,12 +113,6 @@ def compute_digests(folder: Path) -> dict[str, str]:
     files = [file for file in sorted(folder.rglob("*")) if file.is_file() and not file.is_symlink()]
     names = {file.relative_to(folder).as_posix(): file for file in files}
     return {name: digest(file) for name, file in names.items() if name != FILE}
-
-
-def digest(file: Path) -> str:
-    """SHA-256 of a file, in hexadecimal."""
-    with file.open("rb") as opened:
-        return hashlib.file_digest(opened, "sha256").hexdigest()
 
 
 def build_statement(record: Record, digests: Mapping[str, str]) -> Statement:
