@@ -35,10 +35,9 @@ from chaos.existing.drills import (
 from chaos.existing.report import format_machine_table
 from chaos.existing.runner import choose_run
 from chaos.existing.state import SiteState as ExistingSite
-from chaos.faults.healer import NOTHING, heal_now, start_healer
-from chaos.faults.journal import HealFailed
+from chaos.faults.heal import heal_target
+from chaos.faults.healer import start_healer
 from chaos.faults.kinds import KINDS, get_kind
-from chaos.faults.marks import heal_marked, read_drains, read_marks, require_ended
 from chaos.faults.selection import CANDIDATES, select_machines, suggest_names
 from chaos.maintenance import MAINTENANCE, MaintenanceRun, plan_maintenance
 from chaos.own.drills import load_own_drills
@@ -53,11 +52,10 @@ from common.estimate import Durations, WorkEstimate
 from common.formats import FORMAT
 from common.statusline import LINE
 from common.verdict import Finding, NotTested, Verdict
-from environments.load import EnvironmentInvalid, find_environment, is_own_site, read_settings
+from environments.load import find_environment, is_own_site, read_settings
 from environments.permission import explain_denial
 from existing.advice.text import wrap
-from existing.cluster.session import AnySession, SiteSession, open_site, open_vms, recall_any
-from provisioning.action import ActionFailed
+from existing.cluster.session import AnySession, SiteSession, open_site
 from provisioning.session import Session, open_session
 from provisioning.target.state import EnvironmentLocked
 
@@ -367,44 +365,10 @@ def heal(env: str) -> None:
     """Undo faults that a drill left behind."""
     try:
         with expecting(*UNREACHABLE_ERRORS):
-            _heal_target(env)
+            heal_target(env, typer.echo)
     except EnvironmentLocked as error:
         error.exit_code = IN_USE_EXIT
         raise
-
-
-def _heal_target(env: str) -> None:
-    """Undo the faults of this computer's journal, and those that runs on any computer have marked on the target.
-
-    Raises EnvironmentLocked while a drill is at work, HealFailed, and the errors of `recall_any`.
-    """
-    said = list[str]()
-
-    def say_once(line: str) -> None:
-        if line not in (NOTHING, *said):
-            said.append(line)
-            typer.echo(line)
-
-    try:
-        session = recall_any(env)
-    except EnvironmentInvalid:  # the API of Kubernetes may be down because of the fault
-        if not ((vms := open_vms(env)) and (marks := read_marks(vms))):
-            raise
-        session = vms
-    else:
-        for line in heal_now(session).splitlines():
-            say_once(line)
-        try:
-            marks = read_marks(session)
-            with suppress(OSError) if marks or said else nullcontext():  # the API of Kubernetes may still be starting
-                marks += read_drains(session)
-        except (ActionFailed, OSError) as error:
-            raise HealFailed(f"unknown whether a run on another computer has left a fault:\n  {error}") from error
-    for line in heal_marked(session, marks):
-        say_once(line)
-    require_ended(marks)
-    if not said:
-        typer.echo(NOTHING)
 
 
 def judge_folder(folder: Path, *, verbose: bool) -> None:

@@ -17,6 +17,7 @@ from kubernetes.client.exceptions import ApiException
 
 from certificate.names import WATCHED, name_service
 from certificate.tolerances import STEADY_S
+from chaos.backups import explain_running_backup
 from chaos.budgets import BudgetContext
 from chaos.drills import Drill
 from chaos.evaluation.drill import evaluate_record
@@ -39,6 +40,7 @@ from chaos.monitor import DrillStopped, SafetyMonitor, WallClock, get_suspended_
 from chaos.placement import spread_replicas
 from chaos.planning import (
     EXPIRES_AFTER_S,
+    REFUSED,
     DrillNotStarted,
     PlannedFault,
     count_machines_down,
@@ -94,6 +96,7 @@ from common.exits import note_start
 from common.interrupts import noticing_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
+from common.verdict import NotTested
 from environments.model import Machine
 from environments.roles import Role
 from existing.cluster.session import AnySession
@@ -344,6 +347,8 @@ class DrillEngine(ABC, Generic[Data]):
     ) -> None:
         self._steady_until_s = self._await_steady(event_writer, intervals_s)
         for faults in rounds:
+            if backup := explain_running_backup(self.session):
+                raise DrillStopped(backup)
             self._start_phase(event_writer, "fault", self._steady_until_s)
             pending = [one for fault in faults for one in fault.pending_heals]
             self._marks.enter_context(leave_mark(self.session, pending, self.say))
@@ -410,7 +415,7 @@ class DrillEngine(ABC, Generic[Data]):
         self._monitor.wait(until_s - time.monotonic())
 
     def _prepare_target(self) -> tuple[RoleSnapshot, Timers]:
-        """Undo what an earlier run left, and check that the target is healthy; raises DrillNotStarted."""
+        """Undo what an earlier run left, and check that the target is healthy; raises DrillNotStarted, NotTested."""
         for line in self._journal.heal(self.session):
             self.say(f"undid a fault of an earlier run: {line}")
         with suppress(*UNREACHABLE_ERRORS):  # a fault that stays fails the check of its health
@@ -429,10 +434,13 @@ class DrillEngine(ABC, Generic[Data]):
             return roles.result(), timers.result()
 
         try:
-            return poll("a healthy target", read_target, timeout_s=HEALTHY_TIMEOUT_S, interval_s=CHECK_INTERVAL_S)
+            prepared = poll("a healthy target", read_target, timeout_s=HEALTHY_TIMEOUT_S, interval_s=CHECK_INTERVAL_S)
         except UNREACHABLE_ERRORS as error:
             problem = "could not be checked" if isinstance(error.__cause__, HealthUnknown) else "is not healthy"
             raise DrillNotStarted(f"the target {problem}, so no fault is injected: {error}") from error
+        if backup := explain_running_backup(self.session):
+            raise NotTested(f"{REFUSED}{backup}; run the drill after the backup")
+        return prepared
 
     def _heal(self, event_writer: EventWriter) -> None:
         """Undo all faults that are left; if that fails, say how to do it manually."""

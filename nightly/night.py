@@ -1,5 +1,6 @@
 """One night from start to end: the check, the restore test and the drill that are due, messages, metrics, clean-up."""
 
+import os
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -11,6 +12,7 @@ from certificate.history.archive import Archive
 from certificate.output.evidence import Evidence
 from certificate.output.redaction import Redactor
 from certificate.record import Record
+from chaos.backups import BACKUP
 from common.command import spell
 from common.verdict import Finding, Verdict
 from environments.model import Environment
@@ -80,7 +82,7 @@ class Night:
         try:
             if settings.metrics_file:
                 registry = metrics.collect(self.environment.name, memory, record, results.now, self.read_clock())
-                metrics.write(Path(settings.metrics_file).expanduser(), registry)
+                metrics.write(Path(os.path.expanduser(settings.metrics_file)), registry)
         except OSError as error:
             self._errors.append(f"nightly.metrics_file cannot be written: {error}")
         with self._writing_ci_files():
@@ -132,9 +134,12 @@ class Night:
         is_durable = record is not None and rotation.is_seen_durable(record)
         due = rotation.list_due_drills(environment, times, self.read_clock(), is_durable=is_durable)
         for drill in due[:DRILLS_TRIED_MAX]:
-            tried[drill.name], finding = self.read_clock(), self.commands.drill(drill.name)
+            began, finding = self.read_clock(), self.commands.drill(drill.name)
             results.add_refusal(drill.name, finding)
             self._findings[f"{DRILL}{drill.name}"] = finding
+            if finding.verdict is Verdict.NOT_TESTED and BACKUP in finding.reason:
+                return  # no other drill could start either, and this one stays due
+            tried[drill.name] = began
             if finding.verdict is Verdict.PROVEN:
                 results.add_slower(drill.name, self.commands.read_slower(drill.name))
             if finding.verdict is not Verdict.NOT_TESTED:

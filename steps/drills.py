@@ -23,7 +23,8 @@ from chaos.drills import DRILLS, Drill
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import COLUMNS, format_result, write_report
 from chaos.existing.runner import choose_run
-from chaos.faults.healer import SharedHealer, heal_now, start_healer
+from chaos.faults.heal import heal_target
+from chaos.faults.healer import SharedHealer, start_healer
 from chaos.faults.journal import HealFailed
 from chaos.record.history import ORDER, UPDATE, History
 from chaos.runner import DrillRun, Observer, build_command
@@ -33,7 +34,7 @@ from common.verdict import Finding, Inconclusive, NotApplicable, NotTested, Verd
 from environments.load import EnvironmentInvalid
 from environments.model import NO_EDGE
 from environments.permission import explain_denial
-from existing.cluster.session import AnySession, recall_any
+from existing.cluster.session import AnySession
 from provisioning.clients.proxmox import HypervisorError
 from provisioning.session import Session
 from provisioning.target.state import EnvironmentLocked
@@ -125,7 +126,7 @@ def pytest_cmdline_main(config: pytest.Config) -> int | None:
         return None
     try:
         env = config.option.env
-        sys.stdout.write(heal_now(recall_any(env)))
+        heal_target(env, lambda line: sys.stdout.writelines([line, "\n"]))
     except (EnvironmentLocked, EnvironmentInvalid, HealFailed, HypervisorError, ProviderError) as error:
         sys.stderr.write(f"{error}\n")
         return 2 if isinstance(error, EnvironmentLocked) else 1

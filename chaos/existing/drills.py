@@ -14,7 +14,7 @@ from chaos.faults import scripts
 from chaos.faults.cutoff import BY_HAND, ISOLATION
 from chaos.faults.drain import DRAIN
 from chaos.faults.kinds import KINDS, ONLY_BUILT, FaultKind, FaultTarget, HypervisorFault, ShellFault, get_kind
-from chaos.faults.marks import explain_missing_mark
+from chaos.faults.marks import explain_missing_mark, explain_unseen_tasks
 from chaos.faults.selection import RoleSnapshot, TargetUnavailable
 from chaos.own.sentences import match_sentence
 from chaos.planning import PlannedFault, count_machines_down, describe_plan, select_targets
@@ -208,7 +208,8 @@ def describe_fault(session: SiteSession, faults: Sequence[PlannedFault]) -> list
     lines = [f"Cluster: {session.facts.origin}.", *describe_plan(session.site, [faults])]
     if others := sorted(name for name in hit - own if not name.startswith(("kube-system/", "kube-flannel/"))):
         lines.append(f"It also hits {', '.join(others)}. Have a backup of their data.")
-    lines += filter(None, [explain_missing_mark(session, [one for fault in faults for one in fault.pending_heals])])
+    pending = [one for fault in faults for one in fault.pending_heals]
+    lines += filter(None, [explain_missing_mark(session, pending), explain_unseen_tasks(session, pending)])
     return lines + [f"Not examined: {risk.text}." for risk in session.facts.risks if risk.danger is Danger.UNSEEN]
 
 

@@ -48,7 +48,7 @@ class DrainFault(FaultKind):
 
     def heal(self, session: AnySession, machine: Machine) -> None:
         """Evicted Pods stay on their new nodes. So does a cordon that is younger than the drill."""
-        node = _read_node(session, machine)
+        node = _find_node(session, machine)
         if owner := _get_owner(node):
             taints = [one for one in node.get("spec", {}).get("taints") or () if one.get("key") == UNSCHEDULABLE]
             added_s = [datetime.fromisoformat(one["timeAdded"]).timestamp() for one in taints if one.get("timeAdded")]
@@ -56,7 +56,7 @@ class DrainFault(FaultKind):
 
     def find_leftover(self, session: AnySession, machine: Machine) -> str:
         """Only a cordon of a drill counts."""
-        return "it is cordoned" if _get_owner(_read_node(session, machine)) else ""
+        return "it is cordoned" if _get_owner(_find_node(session, machine)) else ""
 
     def manual_fix(self, environment: Target, machine: Machine) -> str:
         """With the site's kubeconfig."""
@@ -118,6 +118,17 @@ def _connect(session: AnySession) -> ClusterWriter:
 
 def _read_node(session: AnySession, machine: Machine) -> Item:
     return _connect(session).read(f"/api/v1/nodes/{machine.name}")
+
+
+def _find_node(session: AnySession, machine: Machine) -> Item:
+    """A node that was deleted has no mark."""
+    cluster = _connect(session)
+    try:
+        return cluster.read(f"/api/v1/nodes/{machine.name}")
+    except ClusterUnreadable as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        return {"metadata": {}}
 
 
 def _cordon(session: AnySession, machine: Machine, mark: str | None, *, is_cordoned: bool) -> None:

@@ -26,6 +26,7 @@ from chaos.faults.journal import HealFailed, Journal
 from chaos.faults.marks import heal_marked, read_marks
 from chaos.record.ledger import delete_leftovers
 from common.command import spell
+from common.text import escape_line
 from existing.cluster.session import AnySession, SiteSession, recall_any
 from provisioning.action import ActionFailed
 from provisioning.target.state import EnvironmentLocked, State
@@ -129,22 +130,28 @@ def prevent_sleep() -> Iterator[None]:
         yield
 
 
-def heal_now(session: AnySession) -> str:
+def heal_now(session: AnySession, prepare: Callable[[], None] = lambda: None) -> str:
     """Undo all pending faults; returns a line for each, also for those that the healer has undone since the last call.
 
-    Raises EnvironmentLocked and HealFailed.
+    `prepare` may change the journal first. Raises EnvironmentLocked and HealFailed.
     """
     journal, report, nothing = Journal(session.state.journal_file), session.state.heal_report, f"{NOTHING}\n"
-    if not (journal.list_pending() or report.exists()):
+    if not (journal.list_pending() or journal.is_damaged() or report.is_file()):
         return nothing  # without the lock: a timer runs this every minute, and a build may start at that moment
-    with session.locked("healing", force=True):
+    earlier = ""
+    with ExitStack() as lock:
+        with suppress(OSError):  # then no drill can have the lock either
+            lock.enter_context(session.locked("healing", force=True))
+        prepare()
         try:
             healed = journal.heal(session)
         except HealFailed as error:
             tried = f"\nearlier attempts of the healer: {journal.log}" if journal.log.exists() else ""
-            raise HealFailed(f"{error}{tried}") from error
-        earlier = report.read_text() if report.exists() else ""
-        report.unlink(missing_ok=True)
+            raise HealFailed(f"{error}{tried}", error.healed) from error
+        with suppress(OSError):
+            lines = report.read_text(errors="replace").splitlines()
+            report.unlink()
+            earlier = "".join(f"{escape_line(line)}\n" for line in lines if line.startswith("healed: "))
     return earlier + "".join(f"healed: {line}\n" for line in healed) or nothing
 
 
@@ -170,6 +177,7 @@ def heal_all(session: AnySession, locked: Callable[[], AbstractContextManager[bo
         except EnvironmentLocked:
             pass
         except Exception as error:  # noqa: BLE001 - no error is a reason to leave a fault in place
+            healed += error.healed if isinstance(error, HealFailed) else ()
             if time.monotonic() > delete_until_s and not journal.file.exists():
                 return healed  # all faults are undone, and only the drill's data cannot be deleted
             with suppress(OSError), journal.log.open("a") as log:
@@ -202,7 +210,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return session.locked("healing", force=True) if drill_has_left else nullcontext(True)
 
         healed = heal_all(session, locked)
-        with session.state.heal_report.open("a") as report:
+        with suppress(OSError), session.state.heal_report.open("a") as report:
             report.writelines(f"healed: {line}, by the healer at {_now()}\n" for line in healed)
         with suppress(ActionFailed, HealFailed):  # `haproof heal` removes the drill's mark, too
             list(heal_marked(session, read_marks(session)))

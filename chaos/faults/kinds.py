@@ -33,7 +33,7 @@ from provisioning.actions.site import NAME, NAMESPACE, site_pods
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.clients.proxmox import ProxmoxClient, parse_cards
 from provisioning.clients.redfish import OFF
-from provisioning.clients.ssh import Unreachable
+from provisioning.clients.ssh import HostKeyChanged, Unreachable
 from provisioning.session import Session
 
 # A machine may still boot, or be cut off until its own timer undoes the fault.
@@ -256,6 +256,8 @@ class ShellFault(FaultKind):
         def healed() -> bool:
             try:
                 session.shell.check(machine, script, timeout_s=COMMAND_TIMEOUT_S)
+            except HostKeyChanged:
+                raise
             except Unreachable as error:
                 raise NotYet(error.reason) from error
             return True

@@ -6,7 +6,7 @@ of the node (`chaos.faults.drain`).
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pydantic import BaseModel, ValidationError
 
 from chaos.faults import drain
-from chaos.faults.journal import HealFailed, Journal, PendingHeal, undo_faults
+from chaos.faults.journal import HealFailed, Journal, PendingHeal, takes_down, undo_faults
 from chaos.faults.owner import Owner
 from common.background import repeating
 from common.text import escape_line
@@ -25,6 +25,7 @@ from provisioning.target.state import EnvironmentLocked
 
 LOG = logging.getLogger(__name__)
 PREFIX, RIGHT = "haproof fault ", "VM.Config.Options"
+AUDIT = "Sys.Audit"  # without it on a node, a token sees only its own tasks there
 REQUEST_TIMEOUT_S = 10.0
 NO_MARK = "No mark of the fault can be left on the target, so only this computer can undo it"
 
@@ -46,6 +47,14 @@ class Mark:
     vmid: int = 0
 
 
+class MarksUnread(HypervisorError):
+    """The description of a VM cannot be read; `marks` are those of the other VMs."""
+
+    def __init__(self, message: str, marks: list[Mark]) -> None:
+        super().__init__(message)
+        self.marks = marks
+
+
 def explain_missing_mark(session: AnySession, faults: Sequence[PendingHeal]) -> str:
     """Why these faults would get no mark; empty if they would, or if there is nothing to undo."""
     if not (others := [one for one in faults if one.fault != drain.DRAIN.name]):
@@ -59,6 +68,19 @@ def explain_missing_mark(session: AnySession, faults: Sequence[PendingHeal]) -> 
     except HypervisorError as error:
         return f"{NO_MARK}: {error}"
     return f"{NO_MARK}: the token needs {RIGHT} on a VM with the tag {session.environment.tag}, whose host stays on."
+
+
+def explain_unseen_tasks(session: AnySession, faults: Sequence[PendingHeal]) -> str:
+    """What the token needs to see the tasks of others on the machines of these faults; empty if it sees them."""
+    if not (vmids := {one.vmid for one in faults if one.vmid}):
+        return ""
+    hypervisor, need = session.hypervisor, "To see backups, and machines that an administrator stops, the token needs"
+    try:
+        paths = sorted({f"/nodes/{hypervisor.host_of(vmid)}" for vmid in vmids})
+        lacking = [path for path in paths if AUDIT not in hypervisor.permissions(path)]
+    except HypervisorError as error:
+        return f"{need} {AUDIT}: {error}"
+    return f"{need} {AUDIT} on {', '.join(lacking)}." if lacking else ""
 
 
 @contextmanager
@@ -88,49 +110,69 @@ def leave_mark(session: AnySession, faults: Sequence[PendingHeal], say: Callable
 
 
 def read_marks(session: AnySession, vms: Mapping[int, Vm] | None = None) -> list[Mark]:
-    """Those of VMs; `vms` saves a request for their list. Raises HypervisorError."""
+    """Those of VMs; `vms` saves a request for their list. Raises HypervisorError, which may be MarksUnread."""
     if not session.environment.hypervisor:
         return []
     hypervisor, vmids = session.hypervisor, _list_carriers(session, vms=vms)
     with ThreadPoolExecutor(READERS) as pool:
-        descriptions = [str(config.get("description", "")) for config in pool.map(hypervisor.config, vmids)]
+        configs = {vmid: pool.submit(hypervisor.config, vmid) for vmid in vmids}
     lines = [
         (vmid, line)
-        for vmid, description in zip(vmids, descriptions, strict=True)
-        for line in filter(None, map(_parse, description.splitlines()))
+        for vmid, config in configs.items()
+        if not config.exception()
+        for line in filter(None, map(_parse, str(config.result().get("description", "")).splitlines()))
     ]
     now_s = _read_clock_s(hypervisor) if lines else 0
-    return [Mark(line, line.owner.has_ended(now_s), vmid) for vmid, line in lines]
+    marks = [Mark(line, line.owner.has_ended(now_s), vmid) for vmid, line in lines]
+    if error := next(filter(None, (config.exception() for config in configs.values())), None):
+        raise MarksUnread(str(error), marks) from error
+    return marks
 
 
 def read_drains(session: AnySession) -> list[Mark]:
     """The marks of an existing site's nodes; raises ClusterUnreadable."""
     owners = drain.read_owners(session.reader) if isinstance(session, SiteSession) else {}
-    vmids = {machine.name: machine.vmid for machine in session.environment.machines}
     return [
         Mark(Line(owner=owner, since_s=0, faults=(fault,)), owner.has_ended(time.time()))
         for node, owner in owners.items()
-        for fault in [PendingHeal(drain.DRAIN.name, vmids.get(node, 0), name=node)]
+        for fault in [PendingHeal(drain.DRAIN.name, 0, name=node)]
     ]
 
 
 def heal_marked(session: AnySession, marks: Sequence[Mark]) -> Iterator[str]:
     """Undo the faults of those `marks` whose runs have ended, and remove these marks; yields a line for each fault.
 
-    Raises HealFailed and HypervisorError.
+    Raises HealFailed after it has tried all of them.
     """
-    failed = list[str]()
-    for mark in (one for one in marks if one.has_ended):
-        stopped = [one for one in mark.line.faults if mark.vmid and _is_stopped_again(session, one, mark.line.since_s)]
-        yield from (f"left alone: {one.label} was started after the drill, and stopped again" for one in stopped)
+    failed, undone = list[str](), list[Mark]()
+    # No script runs on a machine that is off.
+    for mark in sorted((one for one in marks if one.has_ended), key=lambda one: not takes_down(one.line.faults)):
+        stopped = yield from _find_stopped_again(session, mark.line.faults, mark.line.since_s)
         where = f"the description of VM {mark.vmid}" if mark.vmid else f"the annotation {drain.MARK}"
         healed, errors = undo_faults(session, [one for one in mark.line.faults if one not in stopped], where)
         yield from (f"healed: {line}" for line in dict.fromkeys(healed.values()))
         failed += errors
         if mark.vmid and not errors:
+            undone.append(mark)
+    for mark in undone:
+        try:
             _write(session.hypervisor, mark, None)
+        except HypervisorError as error:
+            failed.append(f"the mark of a fault that is undone stays in the description of VM {mark.vmid}: {error}")
     if failed:
         raise HealFailed("\n".join(failed))
+
+
+def spare_stopped(session: AnySession, journal: Journal) -> Iterator[str]:
+    """Remove the faults of machines that were stopped again from an outdated journal; yields a line for each."""
+    if journal.is_damaged() or not (faults := [one for one in journal.list_pending() if one.vmid and not one.host]):
+        return
+    with suppress(HypervisorError, OSError):  # healing reports these
+        age_s = max(0, time.time() - journal.file.stat().st_mtime)
+        # Rounded up: the start before the drill must not count.
+        since_s = _read_clock_s(replace(session, limit_s=REQUEST_TIMEOUT_S).hypervisor) + 1 - int(age_s)
+        if stopped := (yield from _find_stopped_again(session, faults, since_s)):
+            journal.remove(stopped)
 
 
 def require_ended(marks: Sequence[Mark]) -> None:
@@ -207,9 +249,28 @@ def _read_clock_s(hypervisor: ProxmoxClient) -> int:
         return int(time.time())  # the token of an existing site may lack Sys.Audit
 
 
-def _is_stopped_again(session: AnySession, fault: PendingHeal, since_s: int) -> bool:
-    """Whether a machine is off although it was started after the mark: then the drill did not stop it."""
-    hypervisor, vmids = session.hypervisor, {machine.vmid for machine in session.environment.machines}
-    if fault.host or fault.vmid not in vmids or hypervisor.power(fault.vmid) != "stopped":
-        return False
-    return hypervisor.read_last_start_s(fault.vmid) > since_s
+def _find_stopped_again(
+    session: AnySession, faults: Sequence[PendingHeal], since_s: int
+) -> Generator[str, None, list[PendingHeal]]:
+    """The faults whose machines are off although they were started after `since_s`: the drill did not stop those.
+
+    Yields a line for each, and for each machine of which that is unknown.
+    """
+    stopped, vmids = [], {machine.vmid for machine in session.environment.machines} - {0}
+    for fault in (one for one in faults if one.vmid in vmids and not one.host):
+        try:
+            hypervisor = replace(session, limit_s=REQUEST_TIMEOUT_S).hypervisor
+            if hypervisor.power(fault.vmid) != "stopped":
+                continue
+        except HypervisorError:
+            continue  # healing reports that
+        unknown = f"unknown whether an administrator has stopped {fault.label} since the drill:\n  "
+        try:
+            if hypervisor.read_last_start_s(fault.vmid) > since_s:
+                stopped.append(fault)
+                yield f"left alone: {fault.label} was started after the drill, and stopped again"
+            elif AUDIT not in hypervisor.permissions(path := f"/nodes/{hypervisor.host_of(fault.vmid)}"):
+                yield f"{unknown}the token needs {AUDIT} on {path}"
+        except HypervisorError as error:
+            yield f"{unknown}{error}"
+    return stopped

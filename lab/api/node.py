@@ -10,7 +10,7 @@ from fastapi import Depends, FastAPI
 from lab.api import serializers
 from lab.api.parameters import Count, NodeParameters, Parameters, Vmid, one_of
 from lab.api.responses import Data
-from lab.api.rights import CalledNode, CallerRights
+from lab.api.rights import CalledNode, CallerRights, Rights
 from lab.api.routes import API_PATH, NODE_PATH
 from lab.pve import host
 from lab.pve.hypervisor import EmulatedHypervisor, NodeBridge
@@ -99,18 +99,35 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         )
 
     @app.get(f"{NODE_PATH}/tasks")
-    def tasks(parameters: Annotated[TaskListParameters, Depends(TaskListParameters.read)], node: CalledNode) -> Data:
-        matching = [
-            task for task in reversed(tuple(hypervisor.tasks)) if task.node == node and parameters.matches(task)
-        ]
+    def tasks(
+        parameters: Annotated[TaskListParameters, Depends(TaskListParameters.read)],
+        rights: CallerRights,
+        node: CalledNode,
+    ) -> Data:
+        is_auditor = rights.may(f"/nodes/{node}", "Sys.Audit")
+        visible = [task for task in hypervisor.tasks if task.node == node and (is_auditor or task.user == rights.user)]
+        matching = [task for task in reversed(visible) if parameters.matches(task)]
         return Data([serializers.task_list_item(task) for task in matching[:TASKS_MAX]])
 
+    def get_task(upid: str, rights: Rights, node: str) -> Task:
+        """The tasks of others need Sys.Audit (pve-manager, PVE/API2/Tasks.pm)."""
+        task = hypervisor.tasks.get(upid, node)
+        if task.user != rights.user:
+            rights.require(f"/nodes/{node}", "Sys.Audit")
+        return task
+
     @app.get(f"{NODE_PATH}/tasks/{{upid}}/status")
-    def task_status(parameters: Annotated[TaskParameters, Depends(TaskParameters.read)], node: CalledNode) -> Data:
-        return Data(serializers.task_status(hypervisor.tasks.get(parameters.upid, node)))
+    def task_status(
+        parameters: Annotated[TaskParameters, Depends(TaskParameters.read)], rights: CallerRights, node: CalledNode
+    ) -> Data:
+        return Data(serializers.task_status(get_task(parameters.upid, rights, node)))
 
     @app.get(f"{NODE_PATH}/tasks/{{upid}}/log")
-    def task_log(parameters: Annotated[TaskLogParameters, Depends(TaskLogParameters.read)], node: CalledNode) -> Data:
-        log = hypervisor.tasks.get(parameters.upid, node).log or ("no content",)
+    def task_log(
+        parameters: Annotated[TaskLogParameters, Depends(TaskLogParameters.read)],
+        rights: CallerRights,
+        node: CalledNode,
+    ) -> Data:
+        log = get_task(parameters.upid, rights, node).log or ("no content",)
         lines = [{"n": number, "t": line} for number, line in enumerate(log, start=1)]
         return Data(lines[: parameters.limit or None])

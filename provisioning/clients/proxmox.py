@@ -495,10 +495,18 @@ class ProxmoxClient:
         """When `vmid` was last started, by the tasks that the token may see; 0 if they have no start."""
 
         def find_last(rows: Any) -> int:
-            starts = [row for row in rows if row["type"] == "qmstart" and row.get("status") == "OK"]
+            starts = [row for row in rows if row["type"] == "qmstart" and DONE.fullmatch(row.get("status", ""))]
             return max((int(row["starttime"]) for row in starts), default=0)
 
         return self._read("the list of tasks", self.call("get", "tasks", vmid=vmid), find_last)
+
+    def is_backing_up(self, host: str) -> bool:
+        """Whether a backup runs on `host`, by the tasks that the token may see."""
+
+        def has_backup(rows: Any) -> bool:
+            return any(row["type"] == "vzdump" and "endtime" not in row for row in rows)
+
+        return self._read("the list of tasks", self.on(host).call("get", "tasks", source="active"), has_backup)
 
     def wait_for_power_tasks(self, vmid: int) -> None:
         """Wait for all running tasks that change the power of `vmid`, also those of other clients."""

@@ -5,7 +5,7 @@ import socket
 import subprocess
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -84,10 +84,13 @@ class Shell(Generic[Target_co]):
     def pinned(self, machine: Machine) -> list[str]:
         """The pinned host keys of a machine, as `ssh-keygen -l` prints them."""
         address, file = str(self.environment.address(machine)), self.state.known_hosts
-        lines = [line.split() for line in file.read_text().splitlines()] if file.exists() else []
-        keys = [words[1:3] for words in lines if words[:1] == [address]]
-        digests = [(kind, b64encode(sha256(b64decode(key)).digest()).decode()) for kind, key in keys]
-        return [f"SHA256:{digest.rstrip('=')} ({kind})" for kind, digest in digests]
+        lines = [line.split() for line in file.read_text(errors="replace").splitlines()] if file.is_file() else []
+        keys = []
+        for words in (words for words in lines if words[:1] == [address]):
+            with suppress(IndexError, ValueError):  # OpenSSH skips a damaged line too
+                digest = b64encode(sha256(b64decode(words[2])).digest()).decode()
+                keys.append(f"SHA256:{digest.rstrip('=')} ({words[1]})")
+        return keys
 
     def options(self, **instead: str) -> list[str]:
         """Options for ssh and for programs that call it; `instead` adds or replaces some."""

@@ -6,6 +6,7 @@ All can be recreated, except those about injected faults: the journal, and the h
 import hashlib
 import json
 import os
+import re
 import shutil
 import socket
 from collections.abc import Iterator
@@ -29,6 +30,10 @@ def base() -> Path:
 
 class EnvironmentLocked(CommandError):
     """Another run has locked the environment; the message names it."""
+
+
+class StateTooNew(ActionFailed):
+    """A later version has used the folder."""
 
 
 @dataclass(frozen=True)
@@ -59,17 +64,16 @@ class State:
     def of(cls, identity: str, *, former: str | None = None) -> "State":
         """The state of the target with this id; creates its folder, which only its owner can read.
 
-        `former`: the folder's name in an earlier version; its files are copied to the new folder. Raises ActionFailed
-        if a later version has used the folder.
+        `former`: the folder's name in an earlier version; its files are copied to the new folder. Raises StateTooNew.
         """
         folder = base() / identity
         if former and not folder.exists() and (base() / former).is_dir():
             shutil.copytree(base() / former, folder)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         marker = folder / "format"
-        version = marker.read_text().strip() if marker.exists() else ""
+        version = marker.read_text(errors="replace").strip() if marker.is_file() else ""
         if why := explain_newer(version):
-            raise ActionFailed(f"{folder} cannot be read: {why}")
+            raise StateTooNew(f"{folder} cannot be read: {why}")
         if version != str(FORMAT):
             with suppress(OSError):  # faults must heal on a full disk too
                 marker.write_text(f"{FORMAT}\n")
@@ -79,7 +83,8 @@ class State:
     def identity_at(place: str) -> str:
         """The last known id of the target at `place` (see `identity.hash_placement`); empty if there is none."""
         file = base() / "places" / place
-        return file.read_text().strip() if file.is_file() else ""
+        identity = file.read_text(errors="replace").strip() if file.is_file() else ""
+        return identity if re.fullmatch(r"[\w-]{1,64}", identity) else ""  # the file may be damaged
 
     @staticmethod
     def keep_identity(place: str, identity: str) -> None:
@@ -138,6 +143,7 @@ class State:
 
         `Session.locked` also locks it against other users and computers. See also `repeating_lost_interrupts`.
         """
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)  # it may have been deleted since
         with (self.folder / "lock").open("a+") as lock:
             try:
                 flock(lock, LOCK_EX | LOCK_NB)

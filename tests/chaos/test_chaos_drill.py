@@ -792,3 +792,10 @@ def test_unsupported_fault_is_not_tested(fake_target: FakeTarget) -> None:
     with pytest.raises(NotTested, match=r"hypervisor lost of srv\S+: the target has one hypervisor"):
         fake_target.run(Drill("x", "x", (FaultStep("hypervisor lost", "everything"),), DRILL.budgets))
     fake_target.assert_healed()
+
+
+def test_backup_that_starts_after_the_plan_stops_the_drill_before_its_fault(fake_target, monkeypatch):
+    monkeypatch.setattr(runner, "explain_running_backup", Mock(side_effect=["", "vzdump runs on pve"]))
+    fake_target.on_fault = lambda: pytest.fail("a fault was injected")
+    finding = fake_target.run().finding
+    assert (finding.verdict, "vzdump runs on pve" in finding.reason) == (Verdict.INCONCLUSIVE, True)

@@ -1,5 +1,6 @@
 """Drills that hit a whole host: which hosts they refuse, how they are undone, and what they demand."""
 
+import shutil
 import threading
 import time
 from dataclasses import replace
@@ -10,8 +11,10 @@ import pytest
 from certificate.verdict import Outcome
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.report import format_result
-from chaos.faults import hosts
-from chaos.faults.journal import Journal
+from chaos.faults import hosts, marks
+from chaos.faults.heal import heal_target
+from chaos.faults.journal import HealFailed, Journal, PendingHeal
+from chaos.faults.owner import Owner
 from chaos.faults.selection import RoleSnapshot
 from chaos.planning import forecast_gaps, plan_rounds
 from chaos.runner import plan_drill
@@ -23,6 +26,9 @@ from environments.placement import place_machines
 from nightly.rotation import list_due_drills
 from provisioning.action import ActionFailed
 from provisioning.clients.proxmox import OFFLINE, locate_machines
+from provisioning.clients.ssh import Shell
+from provisioning.session import Session
+from provisioning.target.identity import identify_target
 from tests.support.drill_records import DATA, FILES, HEALTHY, PAGES, SITE, Loss, certify, create_record, evaluate
 from tests.support.hosts import HOSTS, load_cluster, serve_site
 
@@ -56,6 +62,25 @@ def test_host_of_the_file_server_is_lost_last_and_until_proxmox_ha_must_have_act
     session = site.open()
     _, rounds = plan_drill(session, LOST, read_roles(session), Timers(node_grace_s=16, nfs_grace_s=20), 1)
     assert [(fault.kind.host, fault.step.hold_s) for (fault,) in rounds] == [("pve2", 63), ("pve3", 60), ("pve", 321)]
+
+
+def test_built_target_is_healed_with_a_damaged_state_or_an_unusable_one(site, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr("chaos.faults.heal.recall_any", lambda _: Session(*identify_target(site.load())))
+    monkeypatch.setattr(Owner, "has_ended", lambda *_: True)
+    monkeypatch.setattr(Shell, "check", lambda *_, **__: "")  # it would set the machine's clock
+    session, lines = Session(*identify_target(site.load())), []
+    for file in (*tmp_path.glob("haproof/*/*"), session.state.journal_file):
+        file.write_bytes(b"\xff\0")
+    for error in ("broken.json is damaged", "unknown whether a journal"):
+        marks._write_first(session, [PendingHeal("hang", 212)])
+        session.hypervisor.suspend(212)
+        with pytest.raises(HealFailed, match=error):
+            heal_target("any", lines.append)
+        assert (session.hypervisor.power(212), marks.read_marks(session)) == ("running", [])
+        shutil.move(tmp_path / "haproof", tmp_path / error)
+        (tmp_path / "haproof").touch()
+    assert [line.startswith("healed: hang") for line in lines] == [True, True]
 
 
 def test_power_is_cut_by_redfish_and_restored_from_the_journal(site, monkeypatch):

@@ -113,8 +113,7 @@ def test_cause_comes_last(name, missing, monkeypatch):
 
 @pytest.mark.parametrize(("error", "code"), [(HealFailed("still off"), 1), (EnvironmentLocked("in use"), 2)])
 def test_heal_exits_with_2_only_for_a_target_in_use(error, code, monkeypatch):
-    monkeypatch.setattr("chaos.commands.recall_any", Mock())
-    monkeypatch.setattr("chaos.commands.heal_now", Mock(side_effect=error))
+    monkeypatch.setattr("chaos.commands.heal_target", Mock(side_effect=error))
     result = invoke("heal", "--env=my.toml")
     assert (result.exit_code, result.stderr) == (code, f"{error}\n")
 

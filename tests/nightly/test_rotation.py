@@ -5,7 +5,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from certificate.history.archive import Archive
+from chaos.backups import BACKUP
 from chaos.drills import DRILLS
+from chaos.planning import REFUSED
 from common.verdict import Finding, Verdict
 from environments.hours import Hours
 from environments.load import EnvironmentInvalid, find_environment, load_environment
@@ -148,6 +150,14 @@ def test_failed_drill_is_open_until_it_passes_again(nights, webhook):
 )
 def test_hours(hours, now, left_min):
     assert Hours.parse(hours).compute_time_left(datetime.fromisoformat(now)) == timedelta(minutes=left_min)
+
+
+def test_drill_that_a_backup_prevents_is_one_warning_and_stays_due(nights):
+    nights.drill_finding = Finding(Verdict.NOT_TESTED, f"not tested: {REFUSED}{BACKUP}: vzdump runs on pve")
+    (problem,) = nights.run(chaos="lab").problems.values()
+    nights.drill_finding = Finding(Verdict.PROVEN)
+    assert (BACKUP in problem.text, nights.run(chaos="lab").problems) == (True, {})
+    assert nights.drills == nights.drills[:1] * 2
 
 
 def test_night_that_starts_outside_its_hours_is_refused(site_file):

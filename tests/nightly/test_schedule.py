@@ -71,7 +71,8 @@ def test_drills_need_the_name_of_the_environment(setup, units):
 def test_ci_jobs_run_the_night(setup):
     gitlab = yaml.safe_load(setup("--ci", "gitlab").stdout)["haproof-night"]["script"][0]
     step = yaml.safe_load(setup("--ci", "github").stdout)["jobs"]["night"]["steps"][3]
-    commands = [shlex.split(script.splitlines()[-1]) for script in (gitlab, step["run"])]
+    lines = [line for script in (gitlab, step["run"]) for line in script.splitlines() if "night run" in line]
+    commands = [shlex.split(line.strip().removeprefix("exec ")) for line in lines]
     assert commands == [["haproof", "night", "run", f"--env={Path.cwd()}/site.toml"]] * 2
     assert step["env"]["MAIL_URL"] == "${{ secrets.MAIL_URL }}"
 
