@@ -23,6 +23,7 @@ from provisioning.session import Session
 LIBRARIES = ("pytest", "pytest-bdd", "pytest-testinfra", "proxmoxer", "kubernetes", "PyMySQL", "requests", "cloudflare")
 UNKNOWN = "unknown"
 GIT_TIMEOUT_S = SCRIPT_TIMEOUT_S = 30
+STATUS = ("--no-optional-locks", "status", "--porcelain")  # a git that is killed would leave its lock in the checkout
 CODE = ("--", ".", ":!docs", ":!*.md")  # for git: all files but the documentation, where runs store their results
 WORDPRESS = 'include "/var/www/html/wp-includes/version.php"; echo $wp_version;'
 # NFS-Ganesha has a version of its own; the kernel's NFS server has that of the kernel.
@@ -123,7 +124,7 @@ def read_software_version(root: Path) -> Software:
     """The version of the checkout or the installation in `root`; its commit is empty if it is unknown."""
     commit, changes = read_installed_commit(), ""
     if (root / ".git").exists():  # git would also report a repository of the user's around an installation
-        commit, changes = run_git(root, "rev-parse", "HEAD"), run_git(root, "status", "--porcelain", *CODE)
+        commit, changes = run_git(root, "rev-parse", "HEAD"), run_git(root, *STATUS, *CODE)
     python = f"{platform.python_version()} on {sys.platform}"
     return Software(commit=commit, changed=bool(changes), python=python, release=read_release(root))
 
