@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from common.command import spell
+from common.errors import CommandError, expecting
 from common.options import DEFAULT_ENV, Env, Json, Plan, describe_group
 from common.redaction.filter import SecretFilter
 
 if TYPE_CHECKING:
     from load.capacity.result import CapacityResult
 
-OBJECTIVE_MISSED, NOT_STARTED, INVALID = 1, 2, 3  # exit codes
+OBJECTIVE_MISSED, INVALID = 1, 3  # exit codes of results
 DEFAULT_RATE = 10.0
 app = typer.Typer(**describe_group("load"))
 ShapeName = Literal["constant", "ramp", "steps", "spike"]
@@ -40,31 +41,42 @@ Visits = Annotated[
 LocustfilePath = Annotated[
     Path | None, typer.Option(metavar="FILE", help="Your own locustfile: its users are the visits (docs/load.md).")
 ]
-AccessLogPath = Annotated[
-    Path | None,
-    typer.Option(metavar="FILE", help="A log of Apache, nginx or Varnish, also compressed: its peak and its pages."),
+AccessLogs = Annotated[
+    list[Path] | None,
+    typer.Option(metavar="FILE...", help="The files of an access log, also compressed: its peak and its pages."),
+]
+MoreFiles = Annotated[list[Path] | None, typer.Argument(metavar="FILE", help="Further files of --access-log.")]
+LogHosts = Annotated[
+    list[str] | None,
+    typer.Option(metavar="HOST", help="A host of the log whose visitors count; repeatable (default: the site's own)."),
 ]
 Out = Annotated[Path | None, typer.Option(help="Folder for the results, must not exist (default: below out/).")]
 
 
 @contextmanager
 def _exit_on(*error_types: type[Exception]) -> Iterator[None]:
-    """Print these errors as one message without a traceback, and exit with code 2."""
-    from load.results.record import INTERRUPTED, describe_error
+    """Leave these errors and Ctrl-C to `common.exits`."""
+    from load.results.record import INTERRUPTED
 
     try:
-        yield
-    except error_types as error:
-        typer.echo(describe_error(error), err=True)
-        raise typer.Exit(NOT_STARTED) from error
+        with expecting(*error_types):
+            yield
     except KeyboardInterrupt as error:
-        typer.echo(INTERRUPTED, err=True)
-        raise typer.Exit(NOT_STARTED) from error
+        raise CommandError(INTERRUPTED) from error
 
 
 def _command() -> str:
     words = map(SecretFilter().text, dropwhile(lambda word: word == "load", sys.argv[1:]))
     return spell(shlex.join(["haproof", "load", *words]))
+
+
+def _list_log_files(first: list[Path] | None, more: list[Path] | None, hosts: list[str] | None) -> tuple[Path, ...]:
+    """A shell expands `--access-log access.log*` to one option and further arguments."""
+    if more and not first:
+        raise CommandError(f"unexpected argument “{more[0]}”; the files of a log follow --access-log")
+    if hosts and not first:
+        raise CommandError("--log-host needs --access-log")
+    return (*(first or ()), *(more or ()))
 
 
 @app.command("run")
@@ -97,11 +109,14 @@ def run_once(
     dry_run: Plan = False,
     locustfile: LocustfilePath = None,
     as_json: Json = False,
-    access_log: AccessLogPath = None,
+    access_log: AccessLogs = None,
+    more_files: MoreFiles = None,
+    log_host: LogHosts = None,
 ) -> None:
     """Send visitors and measure how long they wait.
 
-    Exit codes: 0 the objective was met, or there is none; 1 it was missed; 2 nothing was sent; 3 the run is invalid.
+    Exit codes: 0 the objective was met, or there is none; 1 it was missed; 2 nothing was sent; 3 the run is invalid,
+    or its results could not be saved.
     """
     from rich.console import Console
 
@@ -114,7 +129,7 @@ def run_once(
 
     console = Console(stderr=True, highlight=False, soft_wrap=True, markup=False, emoji=False)
     length = f"{duration:g} s" if duration < 60 else f"{duration / 60:.3g} min"
-    at_peak = rate is None and access_log is not None
+    at_peak = rate is None and bool(access_log)
     if rate is None:
         rate = 1.0 if at_peak else DEFAULT_RATE
     amount = "the peak of the log" if at_peak else f"{rate:g} visitors per second"
@@ -131,7 +146,8 @@ def run_once(
         contact,
         dry_run,
         locustfile,
-        access_log,
+        _list_log_files(access_log, more_files, log_host),
+        tuple(log_host or ()),
     )
     with _exit_on(*campaign.EXPECTED_ERRORS):
         secret = read_secret() if remote_workers and not dry_run else ""
@@ -153,8 +169,8 @@ def run_once(
         header = read_header(folder)
         verdict = report.describe_result(header, summary)
         make_private(folder)
-    p95_ms = summary.percentiles_ms[95.0]
-    figures = f"p95 {p95_ms:.0f} ms, {summary.failed_share:.2%} failed, {summary.throughput:.1f} successful per second"
+    figures = f"{report.describe_p95(summary)}, {summary.failed_share:.2%} failed"
+    figures += f", {summary.throughput:.1f} successful per second"
     if summary.hit_ratio is not None:
         figures += f", {summary.hit_ratio:.0%} from the page cache"
     for warning in report.list_warnings(header, summary):
@@ -185,7 +201,9 @@ def find_capacity(
     hold: Annotated[
         float | None, typer.Option(help="Seconds for which the result must hold (default: 120, or ten visits).")
     ] = None,
-    access_log: AccessLogPath = None,
+    access_log: AccessLogs = None,
+    more_files: MoreFiles = None,
+    log_host: LogHosts = None,
 ) -> None:
     """Find the highest rate that meets load.objective for minutes, and say what limits it.
 
@@ -212,7 +230,8 @@ def find_capacity(
         contact=contact,
         dry_run=dry_run,
         locustfile=locustfile,
-        access_log=access_log,
+        log_files=_list_log_files(access_log, more_files, log_host),
+        log_hosts=tuple(log_host or ()),
     )
     with _exit_on(*campaign.EXPECTED_ERRORS):
         folder = campaign.search_capacity(options, start, duration, seed, console.print, degraded=degraded, hold_s=hold)
@@ -265,19 +284,13 @@ def work(
 
     host, _, port = master.rpartition(":")
     if not host or not port.isdigit():
-        typer.echo(f"“{master}” is not the address of a coordinator: expected HOST:PORT", err=True)
-        raise typer.Exit(NOT_STARTED)
-    with _exit_on(LoadNotStarted):
+        raise CommandError(f"“{master}” is not the address of a coordinator: expected HOST:PORT")
+    with _exit_on(LoadNotStarted), ExitStack() as ending:
         secret = read_secret()
-    try:
-        with ExitStack() as ending:
-            processes = [ending.enter_context(start_generator(["worker", host, port], secret)) for _ in range(workers)]
-            codes = [process.wait() for process in processes]
-    except KeyboardInterrupt as error:
-        raise typer.Exit(NOT_STARTED) from error
+        processes = [ending.enter_context(start_generator(["worker", host, port], secret)) for _ in range(workers)]
+        codes = [process.wait() for process in processes]
     if any(codes):
-        typer.echo(f"a worker exited with code {max(codes)}: is `load run --bind` running at {master}?", err=True)
-        raise typer.Exit(NOT_STARTED)
+        raise CommandError(f"a worker exited with code {max(codes)}: is `load run --bind` running at {master}?")
 
 
 @app.command("report")
@@ -292,8 +305,7 @@ def report_again(folder: Annotated[Path, typer.Argument(help="Of a load test or 
             raise typer.Exit(_capacity_exit_code(_report_capacity(folder, typer.echo)))
         summary = report.write(folder)
         verdict = report.describe_result(read_header(folder), summary)
-    p95_ms = summary.percentiles_ms[95.0]
-    typer.echo(f"{verdict}; p95 {p95_ms:.0f} ms, {summary.requests} requests; {folder / report.PAGE}")
+    typer.echo(f"{verdict}; {report.describe_p95(summary)}, {summary.requests} requests; {folder / report.PAGE}")
     raise typer.Exit(_exit_code(invalid=bool(summary.invalid_reason), missed=verdict.startswith(report.MISSED)))
 
 

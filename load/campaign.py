@@ -18,6 +18,7 @@ from pydantic import ValidationError
 from chaos.faults.journal import HealFailed
 from chaos.record.ledger import PREFIX
 from chaos.state import UNREACHABLE_ERRORS
+from common.errors import describe_error
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.text import escape_line
 from common.verdict import NotTested
@@ -38,7 +39,7 @@ from load.locustfile import inspect_locustfile
 from load.plan import LOGGED_IN, REQUEST_RATE_MAX, WRITING, Plan
 from load.results import report
 from load.results.objective import LoadSummary
-from load.results.record import INTERRUPTED, EventMark, Locustfile, RecordError, describe_error, read_header
+from load.results.record import INTERRUPTED, EventMark, Locustfile, RecordError, read_header
 from load.results.samples import sample_machines
 from load.run import (
     OWN_SITE,
@@ -54,7 +55,7 @@ from load.run import (
     resolve_target,
     run,
 )
-from load.workers.arrivals import Segment, Shape, build_segments, duration_s
+from load.workers.arrivals import Segment, Shape, build_segments, compute_arrivals, duration_s
 from load.workers.visit import find_assets
 from provisioning.action import ActionFailed
 from provisioning.clients.kubernetes import UNAVAILABLE
@@ -83,7 +84,7 @@ class RunOptions:
     """The options of a command, and whether they permit a run.
 
     `chaos` repeats the environment's name, `visits` is comma-separated, and `host` repeats the name of a host that is
-    not part of the environment.
+    not part of the environment. `log_hosts` are the hosts of `log_files` that count.
     """
 
     command: str
@@ -97,17 +98,25 @@ class RunOptions:
     contact: str = ""
     dry_run: bool = False
     locustfile: Path | None = None
-    access_log: Path | None = None
+    log_files: tuple[Path, ...] = ()
+    log_hosts: tuple[str, ...] = ()
     log: AccessLog | None = None
 
-    def read_log(self, session: AnySession) -> "RunOptions":
-        """These options with the `log` of the file `access_log`; raises LogUnreadable and LoadNotStarted."""
-        if not self.access_log:
+    def read_log(self, session: AnySession, say: Callable[[str], None]) -> "RunOptions":
+        """These options with the `log` of `log_files`. Prints its peak; raises LogUnreadable and LoadNotStarted."""
+        if not self.log_files:
             return self
         if self.visits or self.locustfile:
             raise LoadNotStarted("--access-log takes the place of --visits and --locustfile: give only one of them")
-        folder = urlsplit(urljoin(resolve_target(session, self.to).url, ".")).path
-        return replace(self, log=read_access_log(self.access_log, folder))
+        environment, url = session.environment, resolve_target(session, self.to).url
+        if isinstance(environment, OwnSite) and self.to in OWN_SITE:
+            url = f"{environment.site.base}/"  # site.probe may be in a folder
+        host, folder = urlsplit(url).hostname or "", urlsplit(urljoin(url, ".")).path
+        own_hosts = _list_own_hosts(environment) if _is_own_host(environment, host) else (host,)
+        log = read_access_log(*self.log_files, folder=folder, own_hosts=own_hosts, chosen_hosts=self.log_hosts)
+        options = replace(self, log=log)
+        say(f"Visits: {options.describe_log()}")
+        return options
 
     def describe_log(self) -> str:
         """The access log in a sentence; empty if there is none."""
@@ -137,8 +146,6 @@ class RunOptions:
         say(f"Load: {what} to {plan.url} (worker processes: {plan.workers}, User-Agent: {plan.user_agent})")
         if file := plan.locustfile:
             say(f"Visits: {', '.join(file.users)} of {file.name} (SHA-256 {file.sha256[:12]})")
-        if log := self.describe_log():
-            say(f"Visits: {log}")
         limit = f", with at most {REQUEST_RATE_MAX:g} requests per second" if file else ""
         say(f"This run {'; '.join(effects or [f'only reads{limit}'])}.")
         self._check_permission(session.environment, plan, effects)
@@ -241,11 +248,15 @@ def _require_ceiling(session: AnySession) -> None:
         )
 
 
-def _is_own_host(environment: Environment | OwnSite, host: str) -> bool:
+def _list_own_hosts(environment: Environment | OwnSite) -> tuple[str, ...]:
     if isinstance(environment, OwnSite):
-        return host == environment.site.url.host
+        return (environment.site.url.host or "",)
     edge = environment.edge
-    return host in (str(environment.wordpress.vip), *((edge.public_host, *edge.former_hosts) if edge else ()))
+    return (str(environment.wordpress.vip), *((edge.public_host, *edge.former_hosts) if edge else ()))
+
+
+def _is_own_host(environment: Environment | OwnSite, host: str) -> bool:
+    return host in _list_own_hosts(environment)
 
 
 def run_load_test(
@@ -265,9 +276,14 @@ def run_load_test(
     log's peak. Returns None after a dry run.
     """
     session = _open_target(options)
-    options = options.read_log(session)
+    options = options.read_log(session, say)
     if at_peak and options.log:
-        segments = [part.scale(options.log.peak_rate) for part in segments]
+        one_visitor_rate = 1 / sum(part.arrivals for part in segments)
+        if options.log.peak.rate < one_visitor_rate:
+            description += ", raised to one visitor,"
+        segments = [part.scale(max(options.log.peak.rate, one_visitor_rate)) for part in segments]
+    if next(compute_arrivals(segments, seed), None) is None:
+        raise LoadNotStarted("no visitor would arrive in this run: raise --rate or --duration")
     plan, folder = options.plan(session, segments, seed), options.folder(session, "load")
     update = None
     if rolling_update:
@@ -306,7 +322,6 @@ def search_capacity(
     if not RATE_MIN <= start <= RATE_MAX:
         raise LoadNotStarted(f"expected a --start from {RATE_MIN:g}/s to {RATE_MAX:g}/s, got {start:g}/s")
     session = _open_target(options)
-    _require_ceiling(session)
     if degraded:
         _require_built(session, "--degraded")
     settings = session.environment.load
@@ -314,7 +329,8 @@ def search_capacity(
         raise LoadNotStarted(
             f"the environment {session.environment.name} has no load.objective; a capacity search needs one"
         )
-    options = options.read_log(session)
+    options = options.read_log(session, say)
+    _require_ceiling(session)
     conditions = tuple(CONDITIONS) if degraded else (NO_FAULT,)
     rate_max = min(settings.rate_max or RATE_MAX, RATE_MAX)
     start = min(start, rate_max)
@@ -361,7 +377,7 @@ def search_capacity(
         header=header,
         searched=tuple(trials.searched),
         incomplete=incomplete,
-        peak_rate=options.log.peak_rate if options.log else settings.peak_rate,
+        peak_rate=options.log.peak.rate if options.log else settings.peak_rate,
         peak_source="the access log" if options.log else "load.peak_rate",
         is_existing_site=isinstance(session, SiteSession),
     ).keep(folder)
@@ -462,22 +478,31 @@ def _run_and_report(
     `marks` are known before the run; those of the update are added after it.
     """
     header = create_header(session, plan, options.command, options.describe_log())
-    # If the run stops early, its record has the reason, and the verdict names it.
-    with sample_machines(session) as sampler, update.during() if update else nullcontext(), suppress(LoadIncomplete):
-        run(plan, header, folder, say, listen_at, update.begin if update else lambda: None)
-    # The start of the load on the monotonic clock: the samples and the update have their times from that clock.
-    load_started_s = read_header(folder).began.timestamp() + time.monotonic() - time.time()
-    update_failure = f"the rolling update failed: {update.failure}" if update and update.failure else ""
-    events = [*marks, *(update.marks(load_started_s) if update else ())]
-    insert_lines(folder, [*events, *sampler.since(load_started_s)], update_failure, create_redactor(session, plan))
-    summary = report.write(folder)
-    if plan.writes and not isinstance(session, SiteSession):
-        _clean_up(session, say)
+    try:
+        # If the run stops early, its record has the reason, and the verdict names it.
+        with (
+            sample_machines(session) as sampler,
+            update.during() if update else nullcontext(),
+            suppress(LoadIncomplete),
+        ):
+            run(plan, header, folder, say, listen_at, update.begin if update else lambda: None)
+        # The start of the load on the monotonic clock: the samples and the update have their times from that clock.
+        load_started_s = read_header(folder).began.timestamp() + time.monotonic() - time.time()
+        update_failure = f"the rolling update failed: {update.failure}" if update and update.failure else ""
+        events = [*marks, *(update.marks(load_started_s) if update else ())]
+        insert_lines(folder, [*events, *sampler.since(load_started_s)], update_failure, create_redactor(session, plan))
+        summary = report.write(folder)
+    except (RecordError, OSError):
+        _clean_up(session, plan, say)
+        raise
+    _clean_up(session, plan, say)
     return summary
 
 
-def _clean_up(session: Session, say: Callable[[str], None]) -> None:
+def _clean_up(session: AnySession, plan: Plan, say: Callable[[str], None]) -> None:
     """Remove what the run wrote. If that fails, the result stays valid and the next run cleans up."""
+    if not plan.writes or isinstance(session, SiteSession):
+        return
     try:
         delete_written_content(session)
     except (ActionFailed, OSError) as error:

@@ -15,11 +15,12 @@ from chaos.faults.kinds import KINDS, FaultTarget
 from chaos.faults.marks import leave_mark
 from chaos.faults.selection import select_machines
 from chaos.state import TargetState
+from common.errors import describe_error
 from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from existing.cluster.timing import UNREACHABLE
 from load.capacity.result import DATA_NODE_DOWN, NO_FAULT, WORKER_DOWN
-from load.results.record import EventMark, describe_error
+from load.results.record import EventMark
 from load.run import LoadNotStarted
 from provisioning.actions.addons import replace_pods
 from provisioning.actions.site import SiteRunning, site_pods, unready_replicas

@@ -17,6 +17,7 @@ import requests
 
 from certificate.output.redaction import Redactor
 from chaos.existing.front_page import connect_visitor
+from common.exits import note_start
 from common.interrupts import raising_discarded_interrupts
 from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
@@ -28,7 +29,7 @@ from existing.cluster.session import AnySession
 from load.brake import CHALLENGE_HEADER, explain_throttling, name_refusal
 from load.plan import Editor, Plan
 from load.results import record
-from load.results.record import FILE, STARTED, RecordHeader
+from load.results.record import FILE, NOT_SAVED, STARTED, RecordError, RecordHeader
 from provisioning.actions.site import create_private_route
 from provisioning.clients.public import PublicHost
 from provisioning.clients.public_name import NoRecord, require_record
@@ -201,7 +202,7 @@ def run(
 ) -> None:
     """Run the load test, and leave its record in `folder`.
 
-    Raises LoadIncomplete, OSError, and LoadNotStarted if nothing was sent.
+    Raises LoadIncomplete, OSError, RecordError if load has left no record, and LoadNotStarted if nothing was sent.
 
     `on_start` is called at second 0. After Ctrl-C, the results so far are saved and marked incomplete.
     """
@@ -216,12 +217,16 @@ def run(
         worker_host = "127.0.0.1" if listen_at.bind in ("0.0.0.0", "127.0.0.1") else listen_at.bind
         for _ in range(plan.workers - listen_at.remote_workers):
             stack.enter_context(start_generator(["worker", worker_host, str(port)], secret))
-        last_line = ""
+        last_line, unsaved, has_started = "", "", False
         try:
             for line in coordinator.stderr:
                 last_line = line.rstrip("\n")
                 if last_line == STARTED:
+                    has_started = True
+                    note_start()
                     on_start()
+                elif last_line.startswith(NOT_SAVED):
+                    unsaved = last_line
                 else:
                     say(last_line)
         except KeyboardInterrupt:
@@ -229,6 +234,8 @@ def run(
         code = coordinator.wait(END_TIMEOUT_S)
     if not (folder / FILE).exists():
         folder.rmdir()
+        if has_started:
+            raise RecordError(unsaved or f"{NOT_SAVED}: the generator exited with code {code}")
         raise LoadNotStarted(f"nothing was sent: {last_line or f'the generator exited with code {code}'}")
     if code:
         ends = [line for line in record.read(folder) if isinstance(line, record.End)]
@@ -303,6 +310,4 @@ def insert_lines(
         if isinstance(line, record.End)
     ]
     others = [line for line in lines_before if not isinstance(line, record.End)]
-    new_file = folder / f".{FILE}"
-    record.write(new_file, (redactor or Redactor()).data([*others, *lines, *ends], keep=NO_TEXTS))
-    new_file.replace(folder / FILE)
+    record.write(folder / FILE, (redactor or Redactor()).data([*others, *lines, *ends], keep=NO_TEXTS))

@@ -106,7 +106,10 @@ def _answer_peak(result: CapacityResult, healthy: CapacitySearch) -> Answer:
     measure = "" if result.is_existing_site or all(one.measured for one in losses) else " --degraded measures losses."
     if (peak := result.peak_rate) is None:
         return Answer(PEAK, "Unknown: no peak is given.", details, PEAK_KEY + measure)
-    details = (f"The peak is {peak:.1f} visitors a second, from {result.peak_source}.", *details)
+    details = (
+        f"The peak is {peak:{'.1f' if peak >= 1 else '.2g'}} visitors a second, from {result.peak_source}.",
+        *details,
+    )
     change = f"load.peak_rate or --access-log sets the peak.{measure}"
     if peak > healthy.capacity.highest_passing_rate:
         if healthy.is_lower_bound:

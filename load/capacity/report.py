@@ -20,6 +20,7 @@ from load.capacity.search import HOLDS, Phase
 from load.capacity.sizing import SaturationPoint, estimate_sizes, find_saturation_point, fit_law
 from load.capacity.traffic import Traffic
 from load.results.chart_style import BAD, FAULT, FIRST, SECOND, figure, legend, logarithmic, svg
+from load.results.files import write_whole
 from load.results.machine_load import MachineLoad, describe_bottleneck
 from load.results.report import DATA, PAGE, render_template
 
@@ -74,9 +75,9 @@ class ConditionRow:
 def write(folder: Path) -> CapacityResult:
     """Write page, JSON and CSV next to the results of a search; raises RecordError and OSError."""
     result = CapacityResult.read(folder)
-    (folder / DATA).write_text(json.dumps(convert_to_json(result), indent=2, allow_nan=False) + "\n")
-    (folder / TABLE).write_text(convert_to_csv(result))
-    (folder / PAGE).write_text(render_page(result), encoding="utf-8")
+    write_whole(folder / DATA, json.dumps(convert_to_json(result), indent=2, allow_nan=False) + "\n")
+    write_whole(folder / TABLE, convert_to_csv(result))
+    write_whole(folder / PAGE, render_page(result))
     return result
 
 

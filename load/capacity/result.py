@@ -9,6 +9,7 @@ from common.formats import Versioned
 from environments.roles import Role
 from load.capacity.search import HOLDS, Capacity, Phase, Trial
 from load.capacity.traffic import Traffic
+from load.results.files import write_whole
 from load.results.machine_load import MachineLoad
 from load.results.record import RecordError, RecordHeader
 
@@ -138,4 +139,4 @@ class CapacityResult(Versioned):
 
     def keep(self, folder: Path) -> None:
         """Write the results to `folder`; raises OSError."""
-        (folder / FILE).write_text(self.model_dump_json(indent=2) + "\n", encoding="utf-8")
+        write_whole(folder / FILE, self.model_dump_json(indent=2) + "\n")

@@ -125,7 +125,7 @@ class Trials:
             )
         what = f"{rate:6.1f}/s, {phase} of {self.duration_s:g} s"
         self.say(f"{self._name(condition)}: {what}: {misses or 'objective met'}")
-        slowest_p95_ms = max(kind.p95_ms for kind in summary.kinds.values())
+        _, slowest_p95_ms = summary.slowest_kind
         return TrialRecord(
             rate=rate,
             requests_rate=summary.throughput,

@@ -102,6 +102,12 @@ class LoadSummary:
         return self.failed / self.requests if self.requests else 0.0
 
     @property
+    def slowest_kind(self) -> tuple[str, float]:
+        """The name of the requests with the highest p95, and that p95; an empty name without requests."""
+        p95s_ms = ((name, kind.p95_ms) for name, kind in self.kinds.items() if name != VISIT)
+        return max(p95s_ms, key=lambda pair: pair[1], default=("", 0.0))
+
+    @property
     def exceeds_generator(self) -> bool:
         """Whether too many visitors were late or not sent."""
         return self.visitors_lost + self.visitors_late > INVALID_SHARE * self.visitors

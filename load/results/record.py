@@ -15,6 +15,7 @@ from hdrh.histogram import HdrHistogram
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from common.formats import Versioned
+from load.results.files import write_whole
 from load.results.names import NAMES_MAX, OTHER_REQUESTS, LimitedNames
 
 FILE = "record.jsonl"
@@ -28,17 +29,13 @@ CUT_OFF = "no response before the end of the run"
 # WordPress accepts one comment from an address every 15 s. The others are no failures, and no written comments.
 REFUSED_COMMENT = "comment, refused with HTTP 429"
 STARTED = "load started"  # printed by the generator at second 0
+NOT_SAVED = "load was sent, but its record was not saved"  # printed by the generator, with the cause
 # Errors of this machine, not of the site: no free file descriptors, ports or buffers.
 LOCAL_ERRORS = frozenset({errno.EMFILE, errno.ENFILE, errno.EADDRNOTAVAIL, errno.ENOBUFS})
 
 
 class RecordError(Exception):
     """A record cannot be read; the message names the file, the line and what was expected."""
-
-
-def describe_error(error: BaseException) -> str:
-    """An error's message, or its type if it has none."""
-    return str(error).strip() or type(error).__name__
 
 
 class QuickHistogram(HdrHistogram):  # type: ignore[misc]
@@ -303,9 +300,8 @@ def name_local_error(error: object) -> str:
 
 
 def write(file: Path, lines: Iterable[AnyLine]) -> None:
-    """Write these lines to a file, in place of its contents. Each is flushed, so an unfinished file is readable."""
-    with file.open("w", buffering=1, encoding="utf-8") as text:
-        text.writelines(f"{line.model_dump_json()}\n" for line in lines)
+    """Write these lines to a file, in place of its contents."""
+    write_whole(file, "".join(f"{line.model_dump_json()}\n" for line in lines))
 
 
 def read_header(folder: Path) -> RecordHeader:

@@ -15,6 +15,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from common.formats import FORMAT
 from environments.model import Objective
 from load.results.charts import Point, Timeline, draw_cpu_use, draw_latency_distribution, draw_latency_over_time
+from load.results.files import write_whole
 from load.results.objective import PERCENTILES, LoadSummary, compute_percentiles_ms, summarize_record
 from load.results.record import REFUSED_COMMENT, AnyLine, EventMark, RecordHeader, RequestTotals, Sample, Second, read
 
@@ -39,9 +40,9 @@ def write(folder: Path) -> LoadSummary:
     """Evaluate the record in a folder, and write page, JSON and CSV next to it; raises RecordError and OSError."""
     lines = read(folder)
     summary, timeline = summarize_record(lines), build_timeline(_select_lines(lines, Second))
-    (folder / DATA).write_text(json.dumps(convert_to_json(lines, summary), indent=2) + "\n")
-    (folder / TABLE).write_text(convert_to_csv(timeline))
-    (folder / PAGE).write_text(render_page(lines, summary, timeline), encoding="utf-8")
+    write_whole(folder / DATA, json.dumps(convert_to_json(lines, summary), indent=2) + "\n")
+    write_whole(folder / TABLE, convert_to_csv(timeline))
+    write_whole(folder / PAGE, render_page(lines, summary, timeline))
     return summary
 
 
@@ -106,6 +107,12 @@ def describe_result(header: RecordHeader, summary: LoadSummary) -> str:
         return "not evaluated: the environment has no load.objective"
     reason = summary.misses(Objective.model_validate(header.objective))
     return f"{MISSED}: {reason}" if reason else MET
+
+
+def describe_p95(summary: LoadSummary) -> str:
+    """The p95 that the objective depends on; that of all requests would be the p95 of the many fast assets."""
+    name, p95_ms = summary.slowest_kind
+    return f"highest p95 {p95_ms:.0f} ms ({name})" if name else "no p95"
 
 
 def describe_unfinished(summary: LoadSummary) -> str:

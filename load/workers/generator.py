@@ -37,6 +37,7 @@ from locust.exception import StopUser
 from locust.runners import MasterRunner, WorkerRunner
 
 from common.cpu_priority import prioritize_thread
+from common.errors import describe_error
 from common.tls import create_tls_context
 from common.version import read_release
 from load.brake import Brake, compute_hopeless_percentile, explain_throttling
@@ -46,6 +47,7 @@ from load.results.record import (
     FILE,
     INTERRUPTED,
     LATE_S,
+    NOT_SAVED,
     REFUSED_COMMENT,
     STARTED,
     VISIT,
@@ -456,7 +458,10 @@ class Coordinator:
                     stored=self._counters.stored if self._plan.has_cache else None,
                     failure=self._counters.failure,
                 )
-                write(self._file, [self._header, *self._counters.lines(), end])
+                try:
+                    write(self._file, [self._header, *self._counters.lines(), end])
+                except OSError as error:
+                    sys.stderr.write(f"{NOT_SAVED}: {describe_error(error)}\n")
         if not started:
             sys.stderr.write(f"{self._stop_reason}\n")
         return FAILED if self._stop_reason else 0

@@ -11,8 +11,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from load import access_log
-from load.access_log import LogUnreadable, read_access_log
+from load.access_log import read_access_log
+from load.logs import traffic
+from load.logs.files import LogUnreadable
 from tests.load.test_load_capacity import TwoTiers, search  # noqa: F401 - a fixture
 from tests.load.test_load_command import run_command, session  # noqa: F401 - a fixture
 from tests.load.test_load_visitors import create_page, serve
@@ -31,9 +32,9 @@ def create_steady_log(rate, paths=("/",)):
 
 @pytest.fixture
 def read(tmp_path):
-    def read_content(content, folder="/"):
+    def read_content(content, **options):
         (tmp_path / "log").write_bytes(content.encode() if isinstance(content, str) else content)
-        return read_access_log(tmp_path / "log", folder)
+        return read_access_log(tmp_path / "log", **options)
 
     return read_content
 
@@ -44,8 +45,8 @@ def test_planted_peak_is_found_at_any_time_and_in_any_order(read, start_s):
     lines = [create_line(path, MIDNIGHT_S + at_s) for at_s in times_s for path in ("/a/", "/a.css?ver=1")]
     random.Random(1).shuffle(lines)
     log = read("".join(lines))
-    assert (log.peak_rate, log.replay.assets_per_page) == (pytest.approx(6, rel=0.02), 1)
-    assert log.peak_at.timestamp() == pytest.approx(MIDNIGHT_S + start_s, abs=5)
+    assert (log.peak.rate, log.replay.assets_per_page) == (pytest.approx(6, rel=0.02), 1)
+    assert log.peak.began.timestamp() == pytest.approx(MIDNIGHT_S + start_s, abs=5)
 
 
 @pytest.mark.parametrize(
@@ -55,13 +56,38 @@ def test_planted_peak_is_found_at_any_time_and_in_any_order(read, start_s):
         ({"status": 304}, 2),
         ({"status": 499}, 2),
         ({"status": 503}, 2),
-        ({"status": 404}, 1),
-        ({"path": "/?wc-ajax=1"}, 1),
+        ({"status": 429}, 2),
+        *(({"path": path}, 2) for path in ("/a/?ref=news", "/?lang=de", "/?add-to-cart=1", "/a.php", "//a/")),
+        *(({"path": path}, 2) for path in ("/?wc-ajax=1", "/wp-json/wp/v2/posts", "/wp-admin/", "/wp-login.php")),
+        *(({"path": path}, 2) for path in ("/members/ann.lee", "/menu.pdf")),
+        ({"path": "/wp-comments-post.php", "method": "POST", "status": 302}, 2),
+        *(({"status": status}, 1) for status in (301, 302, 403, 404)),
+        *(({"method": method}, 1) for method in ("HEAD", "OPTIONS")),
+        *(({"path": path}, 1) for path in ("/a.ttf", "/a.css?v=2", "/wp-cron.php?doing_wp_cron=1", "/cdn-cgi/rum")),
+        *(({"path": path, "method": "POST"}, 1) for path in ("/xmlrpc.php", "/wp-login.php")),
+        *(
+            ({"agent": agent}, 1)
+            for agent in ("Uptime-Kuma/1.23", "WordPress/6.8; https://example.org", "haproof-load")
+        ),
+        ({"agent": "Mozilla/5.0+(compatible; UptimeRobot/2.0; http://www.uptimerobot.com/)"}, 1),
     ],
 )
-def test_peak_counts_visitors_of_a_campaign_and_those_whom_the_site_failed(read, keys, rate):
+def test_peak_counts_all_visitors_and_nobody_else(read, keys, rate):
     log = read(create_steady_log(1) + "".join(create_line(at_s=MIDNIGHT_S + second, **keys) for second in range(300)))
-    assert (log.peak_rate, set(log.replay.pages), log.left_out) == (rate, {"/"}, 300)
+    assert (log.peak.rate, set(log.replay.pages), log.left_out) == (rate, {"/"}, 300)
+
+
+def test_rush_that_cannot_be_replayed_is_the_peak(read):
+    quiet = "".join(create_line("/about/", MIDNIGHT_S + at_s) for at_s in range(300, 3600, 5))
+    log = read(quiet + create_steady_log(3, ("/launch/?ref=news", "/launch/?lang=de")))
+    assert (log.peak.rate, set(log.replay.pages)) == (6, {"/about/"})
+
+
+def test_safe_paths_stand_in_for_the_others(read):
+    log = read(
+        create_steady_log(1, ("/blog/?lang=de", "/blog/a.css", "/blog/b.css?v=2", "/blog/c.ttf")), folder="/blog/"
+    )
+    assert (log.replay.pages, set(log.replay.assets), log.replay.assets_per_page) == (("/blog/",), {"/blog/a.css"}, 3)
 
 
 def test_log_of_less_than_five_minutes_has_its_own_rate(read):
@@ -90,8 +116,8 @@ def test_only_public_pages_are_replayed(read):
         "AH00558: apache2: Could not reliably determine the server's name\n",
         "x" * 100_000,
     ]
-    log = read("".join(lines), "/blog/")
-    assert (log.replay.pages, log.left_out, log.unreadable) == (tuple(public), 13, 2)
+    log = read("".join(lines), folder="/blog/")
+    assert (log.replay.pages, log.left_out, log.unreadable) == (tuple(public), 13, 0)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +153,7 @@ def test_other_formats_are_refused_and_not_misread(read, line):
 )
 def test_formats_of_apache_nginx_and_varnish(read, line):
     log = read(line)
-    assert (log.replay.pages, log.peak_at.timestamp()) == (("/caf%C3%A9/",), MIDNIGHT_S)
+    assert (log.replay.pages, log.peak.began.timestamp()) == (("/caf%C3%A9/",), MIDNIGHT_S)
 
 
 def test_requests_of_scanners_are_read_and_left_out(read):
@@ -145,7 +171,7 @@ def compress_by_zstd(data):
 @pytest.mark.parametrize("compress", [gzip.compress, bz2.compress, lzma.compress, compress_by_zstd])
 def test_compressed_log_is_read_whole_or_not_at_all(read, compress):
     data = compress(create_steady_log(2).encode())
-    assert read(data).peak_rate == 2
+    assert read(data).peak.rate == 2
     with pytest.raises(LogUnreadable, match="log cannot be read"):
         read(data[:-20])
 
@@ -153,11 +179,11 @@ def test_compressed_log_is_read_whole_or_not_at_all(read, compress):
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        ('{"uri": "/"}\n' * 2 + create_line(), "2 of 3 lines cannot be read; expected the common or combined log"),
-        (create_line().replace("25/Dec", "31/Feb"), "1 of 1 lines cannot be read"),
-        (create_line().replace('" 200', '" 200.123 471 404'), "1 of 1 lines cannot be read"),
-        (create_line(status=301), "none of its 1 lines is a GET of a public page"),
-        ("", "none of its 0 lines"),
+        ('{"uri": "/"}\n' * 2 + create_line(), "2 lines cannot be read, .*\n.*log, line 1: expected the common"),
+        (create_line().replace("25/Dec", "31/Feb"), "log, line 1: its date does not exist"),
+        (create_line().replace('" 200', '" 200.123 471 404'), "log, line 1: expected the common"),
+        (create_line(status=301), "none of its 1 requests is a visitor's page"),
+        ("", "none of its 0 requests"),
     ],
 )
 def test_log_without_traffic_is_one_clear_error(read, content, message):
@@ -165,8 +191,32 @@ def test_log_without_traffic_is_one_clear_error(read, content, message):
         read(content)
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        "[Tue Dec 01 00:00:00.1 2026] [php:warn] [pid 20] [client 192.0.2.1:4000] PHP Warning:  Undefined array key",
+        '2026/12/25 00:00:00 [error] 7#7: *1 upstream timed out, client: 192.0.2.1, request: "GET / HTTP/1.1"',
+        '127.0.0.1 -  25/Dec/2026:00:00:00 +0000 "GET /index.php" 200',
+        "#0 /var/www/html/index.php(17): require()",
+        '{"level":"error","ts":1798156800,"logger":"http.log.error","msg":"dial tcp","status":502,'
+        '"request":{"method":"GET","host":"example.org","uri":"/"}}',
+    ],
+)
+def test_messages_of_a_server_may_outnumber_the_requests(read, message):
+    log = read(create_steady_log(1).replace("\n", f"\n{message}\n{message}\n"))
+    assert (log.peak.rate, log.unreadable) == (1, 0)
+
+
+@pytest.mark.parametrize("other", [b"25/Dec/2026:00:00:00 +0000|GET /a/ HTTP/1.1|200", b"\x1f\x8b\x08\0", b'{"ts":1,'])
+def test_lines_that_could_hide_a_peak_are_refused(read, other):
+    log = create_steady_log(1).encode()
+    assert "3 more lines could not be read" in read(log + (other + b"\n") * 3).describe()
+    with pytest.raises(LogUnreadable, match=r"30 lines cannot be read, so the peak is unknown.*\n.*line 301"):
+        read(log + (other + b"\n") * 30)
+
+
 def test_sample_of_a_large_log_keeps_its_mix_and_its_rare_pages(read, monkeypatch):
-    monkeypatch.setattr(access_log, "SAMPLE_MAX", 500)
+    monkeypatch.setattr(traffic, "SAMPLE_MAX", 500)
     pages = read(create_line() * 3000 + "".join(create_line(f"/{number}/") for number in range(1000))).replay.pages
     assert (len(pages), len(set(pages))) == (500, pytest.approx(125, rel=0.25))
 
@@ -179,6 +229,12 @@ def test_run_replays_the_log_at_its_peak_and_keeps_no_address_or_path(session, t
     assert sorted(site.paths) == ["/"] * 2 + ["/?s=rare-illness"] * 4 + ["/a.css"] * 4
     stored = result.output + "".join(file.read_text() for file in (tmp_path / "run").iterdir())
     assert ("a peak of 4 pages per second" in stored, ADDRESS in stored, "illness" in stored) == (True, False, False)
+
+
+def test_public_host_counts_in_a_run_at_the_virtual_address(session, tmp_path):  # noqa: F811
+    host = session.environment.edge.public_host
+    (tmp_path / "log").write_text(create_steady_log(1, (f"http://{host}/", "http://cloud.example/")))
+    assert "a peak of 1 pages" in run_command("run", "--access-log", str(tmp_path / "log"), "--dry-run").output
 
 
 def test_peak_of_a_log_needs_permission_like_any_rate(session, tmp_path):  # noqa: F811

@@ -24,7 +24,7 @@ from load.disruptions import RollingUpdate
 from load.plan import Editor, Plan
 from load.results import report
 from load.results.objective import summarize_record
-from load.results.record import End, EventMark, RecordHeader, Sample, read
+from load.results.record import End, EventMark, LoadCounters, RecordError, RecordHeader, Sample, read
 from load.results.samples import Sampler
 from load.run import LoadIncomplete, LoadNotStarted
 from provisioning.action import ActionFailed
@@ -292,6 +292,28 @@ def test_report_is_written_even_if_the_cleanup_fails(
     assert (tmp_path / "run" / report.PAGE).exists()
 
 
+def test_run_cleans_up_also_if_its_record_is_lost(session, monkeypatch, tmp_path):
+    def fail(*_):
+        raise RecordError("not saved")
+
+    cleaned = []
+    monkeypatch.setattr(campaign, "delete_written_content", cleaned.append)
+    monkeypatch.setattr(campaign, "run", fail)
+    with site() as server:
+        run_command("run", "--to", url(server), "--visits", "comment", "--chaos", "lab", "--out", str(tmp_path / "run"))
+    assert cleaned == [session]
+
+
+def test_last_line_has_the_p95_of_slow_pages_behind_fast_assets(tmp_path):
+    counters = LoadCounters()
+    counters.count_request("page", 0, 4)
+    for _ in range(30):
+        counters.count_request("asset", 0, 0.004)
+    write_record(tmp_path, counters)
+    line = "page: p95 is 4002 ms, limit 500 ms; highest p95 4002 ms (page), 31 requests"
+    assert line in run_command("report", str(tmp_path)).output
+
+
 @pytest.mark.parametrize(
     ("counters", "end", "code"),
     [
@@ -344,7 +366,7 @@ def test_failed_rolling_update_makes_the_run_invalid(
 
     monkeypatch.setattr(campaign, "run", StartingGenerator(lambda _: (count_one_minute(), End())))
     with site() as server:
-        arguments = ["--duration", "0.04", "--rolling-update", "--chaos", "lab", "--out", str(tmp_path / "run")]
+        arguments = ["--duration", "0.1", "--rolling-update", "--chaos", "lab", "--out", str(tmp_path / "run")]
         update = RollingUpdate(session, 0)
         monkeypatch.setattr(campaign, "RollingUpdate", lambda *_, **__: update)
         monkeypatch.setattr(update, "_load_ended", SimpleNamespace(wait=lambda _: False, set=lambda: None))
