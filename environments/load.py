@@ -186,6 +186,7 @@ def parse_environment(raw: dict[str, Any], path: Path) -> Environment:
         errors += validation.check_database_network(environment)
         errors += validation.check_page_cache(environment)
         errors += validation.check_nas(environment)
+        errors += validation.check_host_addresses(environment)
     if environment and not environment.hypervisor.provider:
         errors += validation.check_files(environment)
     if errors or environment is None:
@@ -196,9 +197,12 @@ def parse_environment(raw: dict[str, Any], path: Path) -> Environment:
 def validate_settings(raw: dict[str, Any], path: Path) -> Environment:
     """Like `parse_environment`, but checks only single values, and reads no secret; raises EnvironmentInvalid."""
     try:
-        return Environment.model_validate(raw)
+        environment = Environment.model_validate(raw)
     except ValidationError as error:
         raise EnvironmentInvalid(path, _convert_errors(error)) from None
+    if errors := list(validation.check_host_addresses(environment)):
+        raise EnvironmentInvalid(path, errors)
+    return environment
 
 
 def require_files(environment: Environment, path: Path) -> None:

@@ -42,6 +42,7 @@ OWN_PARAMETERS = frozenset(
         "ServerPort",
     }
 )
+THIS_NETWORK = IPv4Network("0.0.0.0/8")  # RFC 1122: never a destination
 
 
 @dataclass(frozen=True)
@@ -51,6 +52,35 @@ class InvalidSetting:
     key: str
     message: str
     lines: tuple[str, ...] = ()
+
+
+def explain_no_host(address: IPv4Address, networks: Mapping[str, Network]) -> str:
+    """Why machines in these networks can reach no other host at an address; empty if they can."""
+    if cidr := next((network.cidr for network in networks.values() if address in network.cidr), None):
+        is_host = cidr.num_addresses <= 2 or address not in (cidr.network_address, cidr.broadcast_address)
+        return "" if is_host else f"{address} is not a host address of {cidr}"
+    if address.is_loopback:
+        return f"{address} leads each machine to itself"
+    is_host = not (address.is_multicast or address.is_reserved or address in THIS_NETWORK)
+    return "" if is_host else f"{address} is not the address of a host"
+
+
+def check_host_addresses(environment: Environment) -> Iterator[InvalidSetting]:
+    """Addresses that no machine can reach."""
+    cache = environment.page_cache
+    addresses = [
+        ("nfs.server", environment.nfs.server, "the address of the NAS"),
+        ("wordpress.vip", environment.wordpress.vip, "another one of metallb.range"),
+        ("page_cache.origin", cache.origin if cache else None, "another one of metallb.range"),
+    ]
+    for name, network in environment.networks.items():
+        addresses.append((f"networks.{name}.gateway", network.gateway, "the address of the router"))
+        addresses += [
+            (f"networks.{name}.nameservers", one, "the address of a DNS server") for one in network.nameservers
+        ]
+    for key, address, expected in addresses:
+        if address and (why := explain_no_host(address, environment.networks)):
+            yield InvalidSetting(key, f"{why}; expected {expected}")
 
 
 def check_addresses(
