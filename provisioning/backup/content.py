@@ -31,6 +31,8 @@ OTHER_DATABASES = {
 # Deployment tools keep these elsewhere. Any other link out of the site could publish a file of this computer.
 LINKABLE = {CONTENT, *(f"{CONTENT}/{name}" for name in ("uploads", "themes", "plugins", "mu-plugins", "languages"))}
 PRIVATE_NAMES = ("wp-config.php", ".env")
+APPLE_DOUBLE = b"\x00\x05\x16\x07"  # the start of such a file, RFC 1740
+MAC_REMARK = "leave out the files ._*, in which macOS keeps the attributes of other files"
 VISITS_MAX = 20  # of one folder: links among folders can multiply them without end
 BUFFER_BYTES = 2**20
 
@@ -97,6 +99,9 @@ class ContentWalk:
         path = self.folder / name
         if name != CACHE and path.is_symlink() and not self._follows(name, above):
             return None
+        if _has_mac_attributes(path):
+            self.remarks += [MAC_REMARK] * (MAC_REMARK not in self.remarks)
+            return None
         if reason := _explain_omission(name, path):
             self._leave_out(name, reason)
             return None
@@ -131,6 +136,14 @@ class ContentWalk:
 
     def _leave_out(self, name: str, reason: str) -> None:
         self.remarks.append(f"leave out {name}: {reason}")
+
+
+def _has_mac_attributes(path: Path) -> bool:
+    """WordPress would run `mu-plugins/._name.php`, and print these bytes before each page. Raises OSError."""
+    if not (path.name.startswith("._") and path.is_file()):
+        return False
+    with path.open("rb") as file:
+        return file.read(len(APPLE_DOUBLE)) == APPLE_DOUBLE
 
 
 def _explain_omission(name: str, path: Path) -> str:

@@ -34,7 +34,7 @@ from provisioning.dumps.output import write_sql
 from provisioning.dumps.placeholder import PLACEHOLDER
 from provisioning.dumps.plan import ImportPlan, plan_import
 from provisioning.dumps.site import PREFIX
-from provisioning.dumps.unpack import EXPORT_ADVICE, read_chunks, refuse_other_database
+from provisioning.dumps.unpack import EXPORT_ADVICE, is_from_finder, read_chunks, refuse_other_database
 from provisioning.php import read_files
 from provisioning.protection.review import ADVICE, Review
 
@@ -176,7 +176,7 @@ def _apply_package(folder: Path, dump: Path, plan: ImportPlan, findings: Finding
 
 def _find_dump(folder: Path) -> Path:
     try:
-        names = sorted(file.name for file in folder.iterdir())
+        names = sorted(file.name for file in folder.iterdir() if not is_from_finder(file.name))
     except OSError as error:
         raise ActionFailed(f"{folder} cannot be read: {error.strerror}") from error
     dumps = [name for name in names if name.lower().endswith(DUMP_ENDINGS)]

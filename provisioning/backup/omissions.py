@@ -7,6 +7,7 @@ from pathlib import Path
 
 from provisioning.backup import package
 from provisioning.backup.content import CONTENT
+from provisioning.dumps.unpack import is_from_finder
 from provisioning.protection import htaccess
 
 CORE_FILE = re.compile(
@@ -23,7 +24,7 @@ ALL_IN_ONE = "All-in-One WP Migration keeps that in package.json"
 def list_files_beside(folder: Path, dump: Path) -> Iterator[str]:
     """A remark for each entry of `folder` that the import does not use; raises OSError."""
     used = {CONTENT, htaccess.NAME, dump.name, *([package.NAME] if package.read_package(dump) else ())}
-    names = sorted({*os.listdir(folder)} - used)
+    names = sorted({name for name in os.listdir(folder) if not is_from_finder(name)} - used)
     if any(map(CORE_FILE.fullmatch, names)):
         yield "leave out WordPress's own files, such as wp-admin: wordpress.image has them"
     for name in (name for name in names if not CORE_FILE.fullmatch(name)):

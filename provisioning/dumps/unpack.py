@@ -52,6 +52,12 @@ def read_chunks(dump: Path) -> Iterator[bytes]:
         raise DumpFileError(f"the packed file is cut off or damaged ({error}); download it again") from error
 
 
+def is_from_finder(path: str) -> bool:
+    """Whether macOS gives this name to what it keeps about other files, in archives, on shares and on other disks."""
+    name = path.rpartition("/")[2]
+    return name.startswith("._") or name in (".DS_Store", "__MACOSX")
+
+
 def _open(dump: Path, stack: ExitStack) -> IO[bytes] | BufferedIOBase:
     file = stack.enter_context(dump.open("rb"))
     start = file.peek()
@@ -64,9 +70,10 @@ def _open(dump: Path, stack: ExitStack) -> IO[bytes] | BufferedIOBase:
     if not start.startswith(b"PK\x03\x04"):
         return file
     archive = stack.enter_context(zipfile.ZipFile(file))
-    names = [name for name in archive.namelist() if name.lower().endswith(".sql") and not name.startswith("__MACOSX/")]
-    if not names and len(archive.namelist()) == 1:  # its content says what it is
-        names = archive.namelist()
+    files = [one.filename for one in archive.infolist() if not (one.is_dir() or is_from_finder(one.filename))]
+    names = [name for name in files if name.lower().endswith(".sql")]
+    if not names and len(files) == 1:  # its content says what it is
+        names = files
     if len(names) != 1:
         raise DumpFileError(f"the archive needs one file *.sql; it has {', '.join(names[:5]) or 'none'}")
     try:

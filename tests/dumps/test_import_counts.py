@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import zipfile
 from unittest import mock
 
 import pytest
@@ -10,6 +11,7 @@ from rich.console import Console
 from environments.load import find_environment, load_environment
 from provisioning.action import ActionFailed, Remark
 from provisioning.backup import existing, settings
+from provisioning.backup.content import MAC_REMARK
 from provisioning.backup.existing import read_existing_site
 from provisioning.backup.rebuild import SiteRestored
 from provisioning.clients.ssh import CommandResult, Shell
@@ -49,6 +51,7 @@ def write_files(folder, files):
 def old(tmp_path, monkeypatch):
     monkeypatch.setattr(settings, "LOCK", tmp_path / "lock")
     monkeypatch.setattr(existing, "OWNER", os.getuid())
+    monkeypatch.setattr("provisioning.actions.checkpoint.await_saved", mock.Mock())
     write_files(tmp_path / "old/wp-content", FILES)
     (tmp_path / "new").mkdir()
     return write_site(tmp_path / "old", create_dump(more=OPTIONS))
@@ -144,3 +147,19 @@ def test_replaced_rows_are_no_loss(old):
 def test_build_prints_remarks_however_many(capsys):
     ProgressPrinter(Console()).end("site restored", ["a step", *[Remark("leave out a file")] * 9], 1)
     assert capsys.readouterr().out.splitlines()[1:] == ["    leave out a file"] * 9
+
+
+@pytest.mark.parametrize("member", ["", "site.sql", "backup/site"])
+def test_attributes_of_macos_are_no_dump_and_no_plugin(old, member):
+    attributes, (dump,) = "\0\5\x16\7\0\2\0\0Mac OS X        ", old.glob("*.sql*")
+    if member:
+        with zipfile.ZipFile(old / "site.zip", "w") as archive:
+            archive.write(dump, member)
+            for name in ("._site.sql", "__MACOSX/._site.sql", "backup/.DS_Store", "backup/"):
+                archive.writestr(name, attributes)
+        dump.unlink()
+    names = ("._site.sql", "._site.zip", ".DS_Store", "wp-content/mu-plugins/._a.php", "wp-content/._mu-plugins")
+    write_files(old, dict.fromkeys(names, attributes) | {"wp-content/uploads/._own.txt": "text"})
+    site = read_existing_site(ENVIRONMENT, old)
+    assert (site.dump.name, site.inventory.files) == ("site.zip" if member else dump.name, len(FILES) + 1)
+    assert [remark for remark in site.remarks if "._" in remark or "DS_Store" in remark] == [MAC_REMARK]
