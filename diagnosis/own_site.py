@@ -18,16 +18,18 @@ from diagnosis.cause import Conclusion
 from diagnosis.cause import SiteState as Answer
 from existing.advice.text import wrap
 from existing.cluster.facts import Danger
+from existing.cluster.objects import DENIED
 from existing.cluster.session import SiteSession
 
 
 def diagnose_site(session: SiteSession, env: str, timeout_s: float) -> tuple[Conclusion, Mapping[str, str]]:
     """Whether the site works, and the state of each part. `env` is as on the command line."""
     brief, deadline_s = replace(session, limit_s=timeout_s - 0.5), time.monotonic() + timeout_s
-    reading = [background.start(partial(read, brief)) for read in (read_marks, read_drains)]
+    readers = {"marks on VMs": read_marks, "marks on nodes": read_drains}
+    reading = {name: background.start(partial(read, brief)) for name, read in readers.items()}
     states = {name: to_state(state) for name, state in SiteState(brief).states(timeout_s).items()}
-    done = wait(reading, max(0, deadline_s - time.monotonic())).done
-    marks = [mark for one in done if not one.exception() for mark in one.result()]  # `states` has such errors
+    done = wait(reading.values(), max(0, deadline_s - time.monotonic())).done
+    marks = [mark for one in done if not one.exception() for mark in one.result()]
     others = {name: state for name, state in states.items() if not state.is_healthy and name != "site"}
     wrong = [f"{name}: {state}" for name, state in others.items() if not state.is_late]
     degraded = [
@@ -54,8 +56,11 @@ def diagnose_site(session: SiteSession, env: str, timeout_s: float) -> tuple[Con
         return Conclusion(Answer.DOWN, f"The site is down: {states['site']}.", tuple(commands), tuple(wrong)), states
     if wrong:
         return Conclusion(Answer.REDUCED, f"The site works, but {wrong[0]}.", tuple(commands), tuple(wrong)), states
-    if others:
-        return Conclusion(Answer.REDUCED, f"The site works; these checks did not finish: {', '.join(others)}."), states
+    unread = [resource for resource, reason in session.facts.unread if reason != DENIED]
+    unread += [name for name, one in reading.items() if one not in done or one.exception()]
+    if unchecked := others or unread:
+        sentence = f"The site works; these checks did not finish: {', '.join(unchecked)}."
+        return Conclusion(Answer.REDUCED, sentence), states
     return Conclusion(Answer.HEALTHY, "The site is healthy."), states
 
 

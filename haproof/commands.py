@@ -185,8 +185,7 @@ def check(
     if kubeconfig:
         from haproof.overview import run
 
-        run(kubeconfig, kube_context, context.args, as_json=as_json)
-        return
+        raise typer.Exit(run(kubeconfig, kube_context, context.args, as_json=as_json))
     from haproof.scenarios import run_scenarios
 
     arguments = ["--no-build", "-m", "acceptance", *context.args]

@@ -19,6 +19,8 @@ from existing.cluster.machines import SiteUnclear
 from existing.cluster.session import DISCOVERY_TIMEOUT_S, MALFORMED, explain_malformed
 from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable
 
+INCONCLUSIVE = 6  # exit code, as that of a check with a file
+
 
 class WrongOption(CommandError):
     """Its exit code is that of a check with a file."""
@@ -26,8 +28,8 @@ class WrongOption(CommandError):
     exit_code = 4
 
 
-def run(kubeconfig: str, context: str, arguments: Sequence[str], *, as_json: bool) -> None:
-    """Print the overview, and write its page below `--out` of `arguments`."""
+def run(kubeconfig: str, context: str, arguments: Sequence[str], *, as_json: bool) -> int:
+    """Print the overview, and write its page below `--out` of `arguments`; returns the exit code."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--out", type=Path, nargs="?", default=Path("out"))
     options, others = parser.parse_known_args(arguments)
@@ -38,7 +40,8 @@ def run(kubeconfig: str, context: str, arguments: Sequence[str], *, as_json: boo
     shown = abbreviate_home(file)
     try:
         with TemporaryDirectory() as keys:
-            overview = survey_cluster(ClusterReader(file, context or None, Path(keys), DISCOVERY_TIMEOUT_S), shown)
+            reader = ClusterReader(file, context or None, Path(keys), DISCOVERY_TIMEOUT_S, repeats=True)
+            overview = survey_cluster(reader, shown)
     except (ClusterUnreadable, SiteUnclear, *MALFORMED) as error:
         message = explain_malformed(error) if isinstance(error, MALFORMED) else str(error)
         raise CommandError(_wrap(f"--kubeconfig: {message.replace('`context`', '--context')}")) from error
@@ -50,6 +53,7 @@ def run(kubeconfig: str, context: str, arguments: Sequence[str], *, as_json: boo
         message = f"{folder} cannot be written ({error.strerror}); name another folder with --out"
         raise CommandError(_wrap(message)) from error
     typer.echo(overview.format_json() if as_json else "\n".join(format_overview(overview, page)))
+    return INCONCLUSIVE if overview.is_inconclusive else 0
 
 
 def _wrap(error: str) -> str:

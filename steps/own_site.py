@@ -30,7 +30,7 @@ from chaos.existing.report import add_weak_point, format_machine_table
 from chaos.existing.state import SiteState
 from chaos.part_state import Kind, to_state
 from chaos.planning import DrillNotStarted
-from chaos.state import HEALTHY_STATE, is_late
+from chaos.state import HEALTHY_STATE
 from common.provider_interface import ProviderError
 from common.verdict import Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, is_own_site
@@ -41,6 +41,7 @@ from existing.advice.page import write_site_page
 from existing.advice.prediction import Predictor
 from existing.advice.remedies import Adviser
 from existing.advice.text import format_check, format_predictions, format_remedies, wrap
+from existing.cluster.objects import explain_failed_reads
 from existing.cluster.session import SiteSession, open_site
 from existing.cluster.weak_points import explain_one_node
 from provisioning.action import ActionFailed
@@ -115,8 +116,9 @@ def _check_parts(parts: tuple[str, ...], session: SiteSession, request: pytest.F
     stash = request.config.stash
     if STATES not in stash:
         stash[STATES] = SiteState(session).states(CHECKS_TIMEOUT_S)
-    wrong = [f"{part}: {stash[STATES][part]}" for part in parts if stash[STATES][part] != HEALTHY_STATE]
-    if wrong and "site" not in parts and len(wrong) == sum(is_late(stash[STATES][part]) for part in parts):
+    states = {part: state for part, state in stash[STATES].items() if part in parts and state != HEALTHY_STATE}
+    wrong = [f"{part}: {state}" for part, state in states.items()]
+    if wrong and "site" not in parts and all(to_state(state).is_unread for state in states.values()):
         raise Inconclusive("; ".join(wrong))
     if "site" in parts and to_state(stash[STATES]["site"]).kind is Kind.UNFINISHED:
         raise Inconclusive(*wrong)
@@ -130,6 +132,8 @@ def _check_spread(session: SiteSession, _: pytest.FixtureRequest) -> None:
     workload = session.facts.workload
     is_tied = any(volume.is_local for volume in workload.volumes) and explain_one_node(workload)
     assert not is_tied, explain_one_node(workload)
+    if failure := explain_failed_reads(session.facts.unread):
+        raise Inconclusive(failure)
     if explain_one_node(workload) and (unread := next((one for one in workload.volumes if one.unread), None)):
         raise NotTested(f"the volume {unread.name} could not be read, and may tie the site to its node")
 

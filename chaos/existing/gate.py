@@ -22,7 +22,7 @@ from chaos.state import MALFORMED_ERRORS
 from common.verdict import NotTested
 from environments.site import OwnSite, SiteChaos, SiteMachine
 from existing.cluster.facts import Danger, PartKind, Risk, SiteFacts
-from existing.cluster.objects import ClusterObjects, get_name
+from existing.cluster.objects import ClusterObjects, explain_failed_reads, get_name
 from existing.cluster.risks import list_risks
 from existing.cluster.session import SiteSession
 from provisioning.clients.kubeconfig import ClusterUnreadable, Item
@@ -117,6 +117,8 @@ class Gate:
         known = {risk.key for risk in facts.risks}
         if hidden := [risk.text for risk in risks if risk.danger is Danger.UNSEEN and risk.key not in known]:
             raise FaultRefused(f"haproof can no longer read {', '.join(hidden)}")
+        if failure := explain_failed_reads(one for one in objects.unread.items() if one not in facts.unread):
+            raise FaultRefused(failure)
         return risks
 
 

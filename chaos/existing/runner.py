@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http.client import HTTPException
+from typing import cast
 from urllib.parse import quote, urlsplit
 
 from certificate.impact import NOT_DRAINED
@@ -143,13 +144,14 @@ class SiteDrillRun(DrillEngine[SiteData]):
     def _await_healthy(self) -> None:
         """Stores rebuild their copies while all Pods are ready. One that cannot be read leaves no result."""
         super()._await_healthy()
+        gate = Gate(replace(self.session, repeats_reads=False))
         timeout_s, last_reason = max(REBUILD_TIMEOUT_S, self.session.site.chaos.settle_s or 0), ""
 
         def is_rebuilt() -> bool:
             nonlocal last_reason
             self._monitor.wait()
             try:
-                reason = self._gate.explain_degraded()
+                reason = gate.explain_degraded()
             except FaultRefused as refusal:
                 reason = refusal.reason
             if reason and reason != last_reason:
@@ -181,6 +183,7 @@ class SiteDrillRun(DrillEngine[SiteData]):
             self.say(
                 f"After {drills.HOLD_MIN_S:g} s, the fault ends when nothing has failed for {drills.SERVED_S:g} s."
             )
+        self._target = cast("SiteState", self._target).without_repeats()  # from here on, it measures
         return [faults]
 
     def _try_writers(self) -> WritePlan | None:

@@ -3,8 +3,9 @@
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
+from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from chaos.existing.front_page import connect_visitor, visit
@@ -27,7 +28,7 @@ from environments.target import get_hosts
 from existing.cluster.facts import Danger
 from existing.cluster.objects import is_alive, is_ready, list_unready, read_workloads, remove_kind, select_pods
 from existing.cluster.session import SiteSession
-from provisioning.clients.kubeconfig import ClusterReader, Item
+from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable, Item
 
 __all__ = ["SiteState", "connect_visitor", "visit"]  # the last two were released in this module
 
@@ -39,8 +40,9 @@ class SiteState(StateReader):
     """The parts that any site has."""
 
     session: SiteSession
-    _began_s: float = field(default_factory=time.time, init=False)
-    _answering: set[str] = field(default_factory=set, init=False, repr=False, compare=False)
+    _began_s: float = field(default_factory=time.time, kw_only=True)
+    _answering: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)
+    _denied: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)  # parts without a right
 
     if not TYPE_CHECKING:  # released names, as in SiteSession
         cluster = TargetState.cluster
@@ -52,6 +54,10 @@ class SiteState(StateReader):
     def reader(self) -> ClusterReader:
         """Connects only once."""
         return self.session.reader
+
+    def without_repeats(self) -> "SiteState":
+        """For measurements, which must see each failure of the API, and its end."""
+        return replace(self, session=replace(self.session, repeats_reads=False))
 
     def roles(self) -> RoleSnapshot:
         """The machines, and where the replicas are now; raises ClusterUnreadable."""
@@ -69,7 +75,7 @@ class SiteState(StateReader):
         return Timers(node_grace_s=self.session.facts.node_grace_s)
 
     def states(self, timeout_s: float | None = None) -> Mapping[str, str]:
-        """The state of each part by its name; HEALTHY_STATE if nothing is wrong."""
+        """The state of each part that the user may read, by its name; HEALTHY_STATE if nothing is wrong."""
         workloads = background.start(lambda: list_unready(read_workloads(self.reader)))
         pods = background.start(lambda: self.reader.list_all("pods"))
         parts: dict[str, Callable[[], str]] = {
@@ -81,7 +87,7 @@ class SiteState(StateReader):
             "workloads": lambda: self._list_workloads(workloads.result()),
             "site": self._site,
         }
-        return self._run_checks(parts, timeout_s)
+        return {name: state for name, state in self._run_checks(parts, timeout_s).items() if name not in self._denied}
 
     def check_healthy(self) -> bool:
         """Return True, for `poll`, if all parts are healthy; otherwise raises NotYet."""
@@ -132,7 +138,13 @@ class SiteState(StateReader):
         return _join(find_stale_pods(pods, recent_s), "not started since the boot: ")
 
     def _list_endpoints(self, pods: list[Item]) -> str:
-        slices = self.reader.find("/apis/discovery.k8s.io/v1/endpointslices").get("items") or []
+        try:
+            slices = self.reader.read("/apis/discovery.k8s.io/v1/endpointslices").get("items") or []
+        except ClusterUnreadable as error:
+            if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                raise
+            self._denied.add("endpoints")  # for good: a drill's record needs the same parts throughout
+            slices = []
         return _join(find_stale_endpoints(slices, pods), "lead to no Pod: ")
 
     def _list_workloads(self, unready: Mapping[str, str]) -> str:

@@ -14,7 +14,7 @@ from existing.advice.prediction import Prediction, Predictor
 from existing.cluster.applications import Application, find_routed_workloads, list_applications
 from existing.cluster.discovery import describe_workload
 from existing.cluster.machines import list_machines
-from existing.cluster.objects import ClusterObjects, remove_kind
+from existing.cluster.objects import ClusterObjects, explain_failed_reads, remove_kind
 from existing.cluster.tunnels import list_tunnels
 from provisioning.clients.kubeconfig import ClusterReader
 
@@ -49,7 +49,10 @@ class Row:
 
 @dataclass(frozen=True)
 class Overview:
-    """`rows` has the worst first. `lines` are a file that tests one of them further."""
+    """`rows` has the worst first. `lines` are a file that tests one of them further.
+
+    `is_inconclusive`: a read has failed, or rights are missing and no application was found.
+    """
 
     context: str
     server: str
@@ -57,6 +60,7 @@ class Overview:
     rows: Sequence[Row]
     unexamined: Sequence[str]
     lines: Sequence[str]
+    is_inconclusive: bool
 
     def format_json(self) -> str:
         """For `--json`."""
@@ -71,7 +75,7 @@ class Overview:
             for row in self.rows
         ]
         cluster = {"context": self.context, "server": self.server, "unexamined": self.unexamined}
-        return json.dumps({"format": FORMAT, **cluster, "applications": rows})
+        return json.dumps({"format": FORMAT, **cluster, "inconclusive": self.is_inconclusive, "applications": rows})
 
 
 def _describe(prediction: Prediction) -> dict[str, object]:
@@ -103,7 +107,9 @@ def survey_cluster(reader: ClusterReader, kubeconfig: Path) -> Overview:
     rows.sort(key=lambda row: row.name)
     rows.sort(key=lambda row: row.prediction.rank, reverse=True)
     lines = _write_file(objects, kubeconfig, reader.context, rows)
-    return Overview(reader.context_name, reader.server, names, rows, [*_list_unexamined(objects)], lines)
+    unexamined = [*_list_unexamined(objects)]
+    is_inconclusive = bool(explain_failed_reads(objects.unread.items()) or (objects.unread and not rows))
+    return Overview(reader.context_name, reader.server, names, rows, unexamined, lines, is_inconclusive)
 
 
 def _create_site(kubeconfig: Path, url: str) -> OwnSite:

@@ -26,9 +26,12 @@ def format_overview(overview: Overview, page: Path) -> Iterator[str]:
         f"Context {escape_line(overview.context)} at {overview.server}: {count} node{'s' * (count > 1)}", "", "  "
     )
     yield ""
+    if overview.is_inconclusive:
+        yield wrap("Inconclusive: the API did not show everything, so applications and causes may be missing.", "")
+        yield ""
     if overview.rows:
         yield from _format_table(overview)
-    else:
+    elif not overview.is_inconclusive:
         yield wrap("No Ingress, route, tunnel, LoadBalancer or NodePort publishes an application.", "")
     outside: dict[str, list[str]] = {}
     for row in overview.rows:

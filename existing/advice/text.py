@@ -20,7 +20,8 @@ def format_check(facts: SiteFacts, problems: Sequence[tuple[str, str]]) -> Itera
     points = list_weak_points(facts).values()
     yield from (wrap(f"{label}: {text}", "", "  ") for label, text in problems if text not in points)
     yield from (wrap(f"weak point: {text}", "", "  ") for text in points)
-    yield "" if points else "Weak points: none found.\n"
+    without_points = "unknown; the API did not show everything" if facts.unread else "none found"
+    yield "" if points else f"Weak points: {without_points}.\n"
     yield from (wrap(f"{name:<16}{text}", "", " " * 16) for name, text in describe_site(facts))
     if unexamined := list_unexamined(facts):
         yield "\nNot examined:"

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from urllib.parse import urlsplit
 
 from environments.roles import Role
-from environments.site import OwnSite, SiteMachine
+from environments.site import KEY, OwnSite, SiteMachine
 from existing.cluster.applications import find_routed_workloads, list_applications
 from existing.cluster.database import LOOPBACK, add_database, find_database_host, read_database_host
 from existing.cluster.dependencies import Dependencies, is_address
@@ -17,6 +17,7 @@ from existing.cluster.objects import (
     MICROK8S_SERVER,
     ClusterObjects,
     count_wanted,
+    explain_failed_reads,
     get_labels,
     get_owner,
     has_image,
@@ -56,8 +57,9 @@ def discover(site: OwnSite, cluster: ClusterReader, hypervisor: ProxmoxClient | 
         "hypervisor_node": hypervisor.description.node if hypervisor else "",
         "risks": list_risks(objects, site, facts),
     }
-    facts = facts.model_copy(update=more | {"unread": (*objects.unread.items(),)})
-    return facts.model_copy(update={"pitfalls": list_pitfalls(objects, site, facts)})
+    facts = facts.model_copy(update=more)
+    pitfalls = list_pitfalls(objects, site, facts)
+    return facts.model_copy(update={"pitfalls": pitfalls, "unread": (*objects.unread.items(),)})
 
 
 def describe_workload(
@@ -94,7 +96,6 @@ def describe_workload(
     _add_control_plane(collector, machines)
 
     parts = sorted(collector.parts.values(), key=lambda part: list(PartKind).index(part.kind))
-    unknowns = [*collector.unknowns, *(Unknown(text=text) for text in objects.describe_unread())]
     toleration_s = read_toleration_s(template["spec"])
     facts = SiteFacts(
         **_describe_cluster(objects),
@@ -116,6 +117,7 @@ def describe_workload(
         announcements=tuple(entrance.announcements),
         unexamined=tuple(collector.unexamined),
     )
+    unknowns = [*collector.unknowns, *(Unknown(text=text) for text in objects.describe_unread())]
     return facts.model_copy(update={"unknowns": tuple(unknowns)})
 
 
@@ -181,6 +183,8 @@ def _choose_workload(site: OwnSite, objects: ClusterObjects) -> str:
     running = [name for name, item in objects.workloads.items() if "/daemonset/" not in name and count_wanted(item)]
     blogs = [name for name in running if runs(objects.workloads[name]["spec"]["template"], WORDPRESS)]
     routed, is_own_route = find_routed_workloads(objects, site.site.base)
+    if not (is_own_route or site.site.workload) and (failure := explain_failed_reads(objects.unread.items())):
+        raise SiteUnclear(KEY, f"it is unknown where site.url leads: {failure}")
     if len(routed) == 1 and routed[0] not in blogs and _may_hide_wordpress(site, objects, routed[0]):
         unrouted = [name for name in blogs if name not in list_published_workloads(objects)]
         routed = [
@@ -192,6 +196,8 @@ def _choose_workload(site: OwnSite, objects: ClusterObjects) -> str:
     problem = f"site.url may lead to {len(choices)} workloads" if choices else "no route of site.url was found"
     if site.site.workload:
         problem = f"the cluster has no {site.site.workload}"
+    elif not choices and (unread := objects.describe_unread()):
+        problem += f", and it may be in {unread[0]}"
     published = [one.workload for one in list_applications(objects) if one.workload in running]
     choices = choices or published or sorted(running, key=lambda name: name.startswith("kube-"))
     lines = tuple(f'site.workload = "{name}"' for name in choices[:LISTED_MAX])

@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import cached_property, wraps
 from http import HTTPStatus
@@ -16,6 +17,8 @@ CONTROL_PLANE_LABELS = {
     *(f"node-role.kubernetes.io/{role}" for role in ("control-plane", "controlplane", "master", "etcd")),
 }
 ROOT_CA = "kube-root-ca.crt"  # a ConfigMap that every Pod mounts
+DEADLINE_S = 30.0  # for all optional reads that fail, together
+DENIED = f"HTTP {HTTPStatus.FORBIDDEN.value}"
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
 
@@ -23,13 +26,15 @@ Result = TypeVar("Result")
 class ClusterObjects:
     """Reads each object once. Without nodes, Pods, Services or workloads, it raises ClusterUnreadable.
 
-    All other resources are optional; `unread` says for each why a request failed.
+    All other resources are optional; `unread` says for each why a request failed. After DEADLINE_S, the rest of them
+    stay unread.
     """
 
     def __init__(self, reader: ClusterReader) -> None:
         self.reader = reader
         self.unread: dict[str, str] = {}
         self._replies: dict[str, Item | ClusterUnreadable] = {}
+        self._failed_s = 0.0
         self.results: dict[Hashable, Any] = {}  # of functions with `once_per_cluster`
 
     @cached_property
@@ -93,7 +98,7 @@ class ClusterObjects:
         return pods
 
     def list_optional(self, version: str, resource: str, *, is_needed: bool = True) -> list[Item]:
-        """The objects of all namespaces. A failure is noted in `unread` only if the resource `is_needed`."""
+        """The objects of all namespaces. A missing right is noted in `unread` only if the resource `is_needed`."""
         return list(self._read(version, resource, resource, is_needed).get("items") or [])
 
     def find(self, version: str, resource: str, name: str) -> Item:
@@ -106,17 +111,24 @@ class ClusterObjects:
         group = version.rpartition("/")[0]
         path, resource = (f"/apis/{version}/{path}", f"{resource}.{group}") if group else (f"/api/v1/{path}", resource)
         if path not in self._replies:
-            if self.unread.get(resource) == "no answer":  # one timeout for each resource is enough
-                return {}
-            try:
-                self._replies[path] = self.reader.read(path)
-            except ClusterUnreadable as error:
-                self._replies[path] = error
+            self._replies[path] = self._request(path, resource)
         if not isinstance(reply := self._replies[path], ClusterUnreadable):
             return reply
-        if is_needed and reply.status != HTTPStatus.NOT_FOUND:
+        is_harmless = reply.status == HTTPStatus.NOT_FOUND or (reply.status == HTTPStatus.FORBIDDEN and not is_needed)
+        if not is_harmless and self.unread.get(resource, DENIED) == DENIED:
             self.unread[resource] = f"HTTP {reply.status}" if reply.status else "no answer"
         return {}
+
+    def _request(self, path: str, resource: str) -> Item | ClusterUnreadable:
+        if self._failed_s >= DEADLINE_S or self.unread.get(resource) == "no answer":  # one timeout for each is enough
+            return ClusterUnreadable("not requested")
+        started_s = time.monotonic()
+        try:
+            return self.reader.read(path)
+        except ClusterUnreadable as error:
+            if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                self._failed_s += time.monotonic() - started_s
+            return error
 
     def has_failed(self, version: str, resource: str) -> bool:
         """Whether the list of a resource outside the core group was refused, or got no answer."""
@@ -125,8 +137,7 @@ class ClusterObjects:
 
     def describe_unread(self) -> list[str]:
         """One text for all of `unread`; none if all was read."""
-        reasons = ", ".join(f"{resource}: {reason}" for resource, reason in self.unread.items())
-        return [f"what the API did not show ({reasons})"] if reasons else []
+        return [f"what the API did not show ({_join_reasons(self.unread.items())})"] if self.unread else []
 
     def explain_missing(self, *resources: str) -> str:
         """Why an object of these resources was not found."""
@@ -259,6 +270,16 @@ class ClusterObjects:
 
         terms = selector.get("nodeSelectorTerms")
         return [node for node in self.nodes if any(matches(node, term) for term in terms)] if terms else self.nodes
+
+
+def explain_failed_reads(unread: Iterable[tuple[str, str]]) -> str:
+    """A sentence for those of `unread` that no missing right explains; empty if there are none."""
+    reasons = _join_reasons(one for one in unread if one[1] != DENIED)
+    return reasons and f"the API did not show {reasons}"
+
+
+def _join_reasons(unread: Iterable[tuple[str, str]]) -> str:
+    return ", ".join(f"{resource}: {reason}" for resource, reason in unread)
 
 
 def once_per_cluster(

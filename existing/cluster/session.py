@@ -36,7 +36,7 @@ class SiteSession:
     """A site with clients for its parts; the first five fields are those of a `Session`.
 
     `drilled` has the machines that faults of this run have hit. If the cluster is not the recorded one,
-    `mismatch` says so, and nothing may be changed.
+    `mismatch` says so, and nothing may be changed. A measurement turns `repeats_reads` off.
     """
 
     environment: OwnSite
@@ -48,6 +48,7 @@ class SiteSession:
     facts: SiteFacts = field(kw_only=True)
     drilled: set[str] = field(default_factory=set, kw_only=True, compare=False)
     mismatch: str = field(default="", kw_only=True)
+    repeats_reads: bool = field(default=True, kw_only=True)
 
     if not TYPE_CHECKING:  # released names, which work only for built targets: mypy refuses their use
         build = Session.build
@@ -66,7 +67,8 @@ class SiteSession:
     @property
     def reader(self) -> ClusterReader:
         """Reads its Kubernetes API, by the context in which it was discovered."""
-        return _connect(self.facts.pin_context(self.site), self.limit_s or DISCOVERY_TIMEOUT_S)
+        timeout_s = self.limit_s or DISCOVERY_TIMEOUT_S
+        return _connect(self.facts.pin_context(self.site), timeout_s, repeats=self.repeats_reads)
 
     @property
     def writer(self) -> ClusterWriter:
@@ -75,7 +77,7 @@ class SiteSession:
             raise ClusterUnreadable("this run may only read the cluster")
         self.require_same_cluster()
         reader = self.reader
-        return ClusterWriter(reader.kubeconfig, reader.context, reader.folder, reader.timeout_s)
+        return ClusterWriter(reader.kubeconfig, reader.context, reader.folder, reader.timeout_s, reader.repeats)
 
     def require_same_cluster(self) -> None:
         """Raise ClusterUnreadable unless the kubeconfig leads to the recorded cluster now."""
@@ -253,12 +255,12 @@ def _get_facts_file(site: OwnSite, state: State) -> Path:
     return state.folder / f"facts-{site.place}.json"
 
 
-def _connect(site: OwnSite, timeout_s: float) -> ClusterReader:
+def _connect(site: OwnSite, timeout_s: float, *, repeats: bool = True) -> ClusterReader:
     folder = base() / "keys"
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     for copy in filter(Path.is_file, folder.iterdir()):  # earlier versions left keys here
         copy.unlink(missing_ok=True)
-    return ClusterReader(site.kubeconfig_file, site.context, folder, timeout_s)
+    return ClusterReader(site.kubeconfig_file, site.context, folder, timeout_s, repeats)
 
 
 def _connect_hypervisor(site: OwnSite, path: Path, timeout_s: float) -> ProxmoxClient | None:

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -21,10 +21,13 @@ from kubernetes.client.exceptions import ApiException
 from kubernetes.stream.ws_client import PortForward
 
 from provisioning.clients.kube_login import create_pool, load_login
+from provisioning.clients.kube_retry import announcing_delay, repeat_request
 
 Item = dict[str, Any]  # an object of the API, as JSON
 SYSTEM_NAMESPACE = "/api/v1/namespaces/kube-system"
 NO_FILE = "File does not exist: "  # the library's words
+REQUIRED = ("nodes", "pods", "services", "deployments", "statefulsets", "daemonsets")
+RESOURCE_PATH = re.compile(r"/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/[^/]+(?=/))?/([^/?]+)(/[^/?]+)?(/[^/?]+)?")
 RIGHTS = (
     "to get the namespace kube-system, and in all namespaces to list nodes, pods, services, deployments, statefulsets "
     "and daemonsets; docs/start/own-site.md has a ClusterRole for a full check"
@@ -42,12 +45,16 @@ class ClusterUnreadable(OSError):
 
 @dataclass(frozen=True)
 class ClusterReader:
-    """A client of the API. Keys from the kubeconfig pass through the private `folder`, instead of /tmp."""
+    """A client of the API. Keys from the kubeconfig pass through the private `folder`, instead of /tmp.
+
+    With `repeats`, it repeats temporary failures, and says what it waits for. A measurement must see each failure.
+    """
 
     kubeconfig: Path
     context: str | None
     folder: Path
     timeout_s: float = 10.0
+    repeats: bool = False
 
     @cached_property
     def _api(self) -> tuple[client.Configuration, urllib3.PoolManager]:
@@ -150,15 +157,15 @@ class ClusterReader:
         pool, headers, body = self._api[1], self._create_headers(), json.dumps(content) if content else None
         if body:
             headers["Content-Type"] = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        url = f"{self.server.rstrip('/')}{path}"
+        request = partial(pool.request, method, url, body=body, headers=headers, timeout=self.timeout_s, retries=False)
         try:
-            reply = pool.request(
-                method,
-                f"{self.server.rstrip('/')}{path}",
-                body=body,
-                headers=headers,
-                timeout=self.timeout_s,
-                retries=False,
-            )
+            # To an eviction, 429 is the answer of a disruption budget.
+            if self.repeats and not path.endswith("/eviction"):
+                with announcing_delay(f"Kubernetes: {method} {path}"):
+                    reply = repeat_request(request, is_read=method == "GET", timeout_s=self.timeout_s)
+            else:
+                reply = request()
             if reply.status in (200, 201):
                 return dict(json.loads(reply.data, object_hook=_drop_managed_fields))
         except (urllib3.exceptions.HTTPError, ApiException, OSError) as error:
@@ -168,23 +175,22 @@ class ClusterReader:
             raise ClusterUnreadable(f"the API at {self.server} {problem}{self._offer_contexts()}") from error
         except (ValueError, TypeError) as error:
             raise ClusterUnreadable(f"{self.server} is not the API of Kubernetes") from error
-        advice = {401: "; its login is not valid", 403: f"; its user needs the right {RIGHTS}"}
+        advice = {401: "; its login is not valid", 403: f"; its user needs the right {_name_right(method, path)}"}
         message = f"the API at {self.server} answers {method} {path} with {reply.status}{advice.get(reply.status, '')}"
         raise ClusterUnreadable(message, reply.status)
-
-    def find(self, path: str) -> Item:
-        """Like `read`, but empty if the object does not exist or may not be read; raises ClusterUnreadable."""
-        try:
-            return self.read(path)
-        except ClusterUnreadable as error:
-            if error.status in (403, 404):
-                return {}
-            raise
 
     def list_all(self, resource: str) -> list[Item]:
         """The objects of all namespaces, such as `pods`; raises ClusterUnreadable."""
         group = "apis/apps/v1" if resource in ("deployments", "statefulsets", "daemonsets") else "api/v1"
         return list(self.read(f"/{group}/{resource}").get("items") or [])
+
+
+def _name_right(method: str, path: str) -> str:
+    """The verb and the resource of a request, as a role has them. For what each command reads, all of that."""
+    resource, name, subresource = match.groups("") if (match := RESOURCE_PATH.match(path)) else (path, "", "")
+    verb = {"GET": "get" if name else "list", "POST": "create"}.get(method, method.lower())
+    is_required = path == SYSTEM_NAMESPACE or (verb == "list" and resource in REQUIRED)
+    return RIGHTS if is_required else f"to {verb} {resource}{subresource}"
 
 
 def _drop_managed_fields(item: Item) -> Item:

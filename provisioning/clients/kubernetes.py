@@ -17,7 +17,7 @@ import urllib3
 import yaml
 from kubernetes import client, config
 from kubernetes.dynamic import DynamicClient
-from kubernetes.dynamic.exceptions import DynamicApiError, ResourceNotFoundError
+from kubernetes.dynamic.exceptions import DynamicApiError, NotFoundError, ResourceNotFoundError
 
 from common.poll import NotYet
 from environments.model import Environment
@@ -124,7 +124,7 @@ class Cluster:
                 current = read_live(dynamic, document)
                 wanted = preview(dynamic, document, current)
             except (ResourceNotFoundError, DynamicApiError) as error:
-                unread = isinstance(error, DynamicApiError) and error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+                unread = isinstance(error, DynamicApiError) and error.status >= HTTPStatus.TOO_MANY_REQUESTS
                 reason = f": it could not be read (HTTP {error.status})" if unread else ""
                 lines.append(f"apply {describe(document)}{reason}")
                 continue
@@ -138,8 +138,11 @@ class Cluster:
         for document in documents:
             try:
                 live = read_live(dynamic, document)
-            except (ResourceNotFoundError, DynamicApiError):
+            except (ResourceNotFoundError, NotFoundError):
                 continue  # a build creates it
+            except DynamicApiError as error:
+                lines.append(f"{describe(document)}: unknown, it could not be read (HTTP {error.status})")
+                continue
             if find_manual_settings(document, live):  # most objects need no dry run
                 settings = find_manual_settings(document, live, read_defaults(dynamic, document))
                 lines += [f"{describe(document)}: {line}" for line in settings]

@@ -59,7 +59,8 @@ def test_page_and_json_have_each_application_against_each_node(check, tmp_path):
         ({}, ("-k", "word"), 4, "takes only"),
         ({}, ("--env", "lab"), 2, "either --env"),
         ({}, ("--out", "kubeconfig"), 2, "cannot be written"),
-        ({"ingresses": 403}, (), 0, "ingresses.networking.k8s.io: HTTP 403"),
+        ({"ingresses": 403}, (), 6, "ingresses.networking.k8s.io: HTTP 403"),
+        ({"httproutes": 403}, (), 0, "httproutes.gateway.networking.k8s.io: HTTP 403"),
     ],
 )
 def test_problem_is_named(check, failing, more, code, text):
