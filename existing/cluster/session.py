@@ -15,13 +15,13 @@ from pydantic import ValidationError
 from common.command import spell
 from common.provider_interface import import_provider
 from environments.load import EnvironmentInvalid, find_environment, is_own_site, load_site, require_site_files
-from environments.site import KEY, OwnSite, SiteMachine
+from environments.site import KEY, OwnSite
 from environments.validation import InvalidSetting
 from existing.cluster.discovery import discover
 from existing.cluster.facts import SiteFacts
 from existing.cluster.machines import SiteUnclear
 from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, ClusterUnreadable, ClusterWriter
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy, select_own_vms
+from provisioning.clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
 from provisioning.clients.ssh import NO_LOGIN, Shell, Unreachable
 from provisioning.session import Session, open_session
 from provisioning.target.state import State, base
@@ -128,24 +128,6 @@ AnySession = Session | SiteSession
 def recall_any(name_or_file: str) -> AnySession:
     """Open either kind of target for undoing its faults, without asking its Kubernetes API."""
     return open_site(name_or_file, recall=True) if is_own_site(name_or_file) else open_session(name_or_file)
-
-
-def open_vms(name_or_file: str) -> SiteSession | None:
-    """An existing site of which nothing is known but its tagged VMs, which is enough to start them.
-
-    None if the file is of another kind, or has no [hypervisor]. Raises EnvironmentInvalid and ProviderError.
-    """
-    if not is_own_site(name_or_file):
-        return None
-    path, site = _load(name_or_file, start=True)
-    if not (hypervisor := _connect_hypervisor(site, path, DISCOVERY_TIMEOUT_S)):
-        return None
-    with _report_errors(path):
-        vms = select_own_vms(site, hypervisor.vms()).values()
-    machines = tuple(SiteMachine.model_construct(name=vm.name, vmid=vm.vmid, host=vm.host, role="other") for vm in vms)
-    facts = SiteFacts.model_construct(machines=machines, hypervisor_node=hypervisor.description.node)
-    site = site.with_machines(machines)
-    return SiteSession(site, _get_state(site.place), site=site, facts=facts)
 
 
 def open_site(
