@@ -1,6 +1,7 @@
 """The commands of `haproof`. Those of a group are declared in the `__main__.py` of its package."""
 
 import importlib
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 
 from chaos.__main__ import heal, status
+from common.errors import CommandError
 from common.options import DEFAULT_ENV, GROUPS, Chaos, Confirm, Env, GiveUp, Json, Plan, QuickGroup, Yes
 from haproof.location import TREE
 
@@ -283,10 +285,12 @@ def restore(
     if not print_sql:
         _build_target(env, plan=plan, yes=yes, restore=source, as_json=as_json)
     if not Path(source).is_file():
-        typer.echo(f"--print-sql: expected the file of a dump, such as FOLDER/site.sql, found {source}", err=True)
-        raise typer.Exit(1)
+        raise CommandError(f"--print-sql: expected the file of a dump, such as FOLDER/site.sql, found {source}")
     # The process that a restore pipes into MySQL.
-    raise typer.Exit(1 if subprocess.call([sys.executable, "-m", "provisioning.backup.existing", source]) else 0)
+    code = subprocess.call([sys.executable, "-m", "provisioning.backup.existing", source])
+    if code < 0:
+        raise CommandError(f"{source} cannot be printed: {signal.strsignal(-code)}")
+    raise typer.Exit(1 if code else 0)
 
 
 @app.command()

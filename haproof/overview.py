@@ -29,7 +29,10 @@ class WrongOption(CommandError):
 
 
 def run(kubeconfig: str, context: str, arguments: Sequence[str], *, as_json: bool) -> int:
-    """Print the overview, and write its page below `--out` of `arguments`; returns the exit code."""
+    """Print the overview, and write its page below `--out` of `arguments`; returns the exit code.
+
+    Raises CommandError.
+    """
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--out", type=Path, nargs="?", default=Path("out"))
     options, others = parser.parse_known_args(arguments)

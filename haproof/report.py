@@ -5,7 +5,7 @@ import platform
 import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import redirect_stderr
+from contextlib import redirect_stderr, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -45,7 +45,7 @@ ERRORS = """
 
 
 def run(env: str, file: Path | None) -> None:
-    """Write the report, and list its parts."""
+    """Write the report, and list its parts; raises CommandError and OSError."""
     path = find_environment(env)
     environment = load_without_secrets(path)
     file = file or Path(f"haproof-report-{environment.name}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.txt")
@@ -79,7 +79,7 @@ def _collect(path: Path, environment: Environment | OwnSite) -> Iterator[tuple[s
     settings = hide_settings(read_settings(path), Redactor.of(environment))
     yield f"settings of {path.name}", json.dumps(settings, indent=1, ensure_ascii=False, default=str)
     if isinstance(environment, Environment):
-        yield "last build", _read(find_log(path))
+        yield "last build", _attempt(lambda: _read(find_log(path)))
     folders = [folder for out in (OUT, runs.OUT) for folder in (out / environment.name).glob("[0-9]*Z*")]
     for folder in sorted(folders, key=lambda folder: folder.name)[-1:]:
         for result in (file for name in RESULTS for file in sorted(folder.rglob(name))):
@@ -94,13 +94,14 @@ def _collect(path: Path, environment: Environment | OwnSite) -> Iterator[tuple[s
 def _collect_site(path: Path, site: OwnSite) -> Iterator[tuple[str, str]]:
     """What its cluster shows now, or else what the last run has found."""
     try:
-        facts, title = open_site(str(path), start=False).facts, "parts of the site"
+        facts = open_site(str(path), start=False).facts
     except EXPECTED_ERRORS as error:
         yield UNREADABLE, str(error)
-        if not (known := recall_site(site)):
-            return
-        facts, title = known.facts, "parts of the site at the last run"
-    yield title, facts.model_dump_json(indent=1)
+        with suppress(OSError):  # the state folder may be the cause
+            if known := recall_site(site):
+                yield "parts of the site at the last run", known.facts.model_dump_json(indent=1)
+    else:
+        yield "parts of the site", facts.model_dump_json(indent=1)
 
 
 def _collect_target(path: Path, environment: Environment) -> Iterator[tuple[str, str]]:

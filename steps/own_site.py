@@ -31,6 +31,7 @@ from chaos.existing.state import SiteState
 from chaos.part_state import Kind, to_state
 from chaos.planning import DrillNotStarted
 from chaos.state import HEALTHY_STATE
+from common.errors import describe_error
 from common.provider_interface import ProviderError
 from common.verdict import Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, is_own_site
@@ -233,7 +234,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         config.stash[SITE] = site = open_site(config.option.env, only_recorded=only_recorded)
         _require_front_page(config, site)
     except (EnvironmentInvalid, ProviderError, ActionFailed, OSError) as error:
-        sys.stderr.writelines(f"{wrap(line, '', '  ')}\n" for line in str(error).splitlines())
+        sys.stderr.writelines(f"{wrap(line, '', '  ')}\n" for line in describe_error(error).splitlines())
         config.pluginmanager.set_blocked("terminalreporter")  # it would report the exit as an interruption
         pytest.exit("nothing was tested", returncode=2)
     if is_site_check(config) and (terminal := config.pluginmanager.get_plugin("terminalreporter")):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from pydantic import ValidationError
 
 from common.command import spell
+from common.errors import naming_path
 from common.provider_interface import import_provider
 from environments.load import EnvironmentInvalid, find_environment, is_own_site, load_site, require_site_files
 from environments.site import KEY, OwnSite
@@ -197,7 +198,7 @@ def _list_recorded(site: OwnSite, path: Path) -> set[str]:
 
 
 def _record(session: SiteSession, path: Path) -> None:
-    with NamedTemporaryFile("w", dir=session.state.folder, delete=False) as new:
+    with naming_path(session.state.folder), NamedTemporaryFile("w", dir=session.state.folder, delete=False) as new:
         new.write(session.facts.model_dump_json())
     Path(new.name).replace(_get_facts_file(session.site, session.state))
     (session.state.folder / ORIGIN).write_text(session.facts.origin, encoding="utf-8")

@@ -244,9 +244,13 @@ def main() -> None:
         sys.stderr.write(f"{dump} cannot be imported:{_list_problems(findings)}\n")
         if administrator or not plan.tables:
             sys.exit(1)
-    sys.stdout.buffer.writelines(write_sql(read_chunks(dump), plan))
-    if plan.prefix == PLACEHOLDER and (package := read_package(dump)):
-        sys.stdout.buffer.write(package.render_sql(findings.options))
+    try:
+        with open(sys.stdout.fileno(), "wb", closefd=False) as output:
+            output.writelines(write_sql(read_chunks(dump), plan))
+            if plan.prefix == PLACEHOLDER and (package := read_package(dump)):
+                output.write(package.render_sql(findings.options))
+    except OSError as error:
+        sys.exit(f"{dump} cannot be printed: {error.strerror}")
 
 
 if __name__ == "__main__":

@@ -118,7 +118,10 @@ def _describe(copies: int | None) -> str:
 
 
 def run(env: str, pages: Sequence[str], *, everything: bool) -> int:
-    """Withdraw `pages` or `everything`, and print what each cache has removed; returns the exit code."""
+    """Withdraw `pages` or `everything`, and print what each cache has removed; returns the exit code.
+
+    Raises CommandError.
+    """
     with expecting(ValueError):
         if bool(pages) is everything:
             raise ValueError("expected either URLs of pages or --all")

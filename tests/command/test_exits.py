@@ -24,6 +24,8 @@ from common.redaction.streams import OUTPUT
 from haproof import report
 from haproof.commands import app
 from tests.support.commands import ROOT, list_commands
+from tests.support.dumps import create_dump, write_site
+from tests.support.existing_site import serve_site
 
 CERTIFICATE = ROOT / "tests/samples/certificate-2"
 VERIFY = ["verify", str(CERTIFICATE), f"--key={CERTIFICATE}/signer.pem"]
@@ -142,6 +144,14 @@ def test_process_without_output_exits_with_an_error(words, code, unwritable):
     assert (done.returncode, done.stderr.splitlines()[-1]) == (code, f"standard output cannot be written: {why}")
 
 
+def test_dump_that_cannot_be_printed_gives_one_line(unwritable, tmp_path):
+    descriptor, why = unwritable
+    (dump,) = write_site(tmp_path, create_dump()).glob("*.sql*")
+    command = [sys.executable, "-m", "haproof", "restore", "--print-sql", dump]
+    done = subprocess.run(command, cwd=ROOT, stdout=descriptor, stderr=subprocess.PIPE, text=True, check=False)
+    assert (done.returncode, done.stderr) == (1, f"{dump} cannot be printed: {why}\n")
+
+
 def test_error_that_cannot_be_printed_keeps_its_code(unwritable):
     command = [sys.executable, "-m", "haproof", "compare"]
     assert subprocess.run(command, cwd=ROOT, stderr=unwritable[0], check=False).returncode == 2
@@ -165,6 +175,13 @@ def test_commands_that_keep_nothing_need_no_home_folder():
     assert abbreviate_home(Path("/a/b")) == Path("/a/b")
     assert CliRunner().invoke(app, ["certificate", *VERIFY]).exit_code == 0
     assert "--kubeconfig: " in CliRunner().invoke(app, ["check", "--kubeconfig=missing"]).stderr
+
+
+@pytest.mark.usefixtures("without_home")
+def test_report_needs_no_home_folder(tmp_path):
+    with serve_site(tmp_path) as site:
+        result = CliRunner().invoke(app, ["report", f"--env={site.write_file()}", f"--out={tmp_path}/bug.txt"])
+    assert (result.exit_code, "no home folder" in (tmp_path / "bug.txt").read_text()) == (0, True)
 
 
 def test_report_on_a_full_disk_leaves_no_file(tmp_path, monkeypatch):
