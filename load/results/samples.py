@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from kubernetes.utils import parse_quantity
 
@@ -117,7 +117,8 @@ def sample_machines(session: AnySession) -> Iterator[Sampler]:
 def _sample_nodes(session: SiteSession) -> Iterator[Sampler]:
     sampler, ended = Sampler(), threading.Event()
     if not session.mismatch:  # the nodes of another cluster say nothing about the site
-        threading.Thread(target=sampler.read_metrics, args=(session.reader, ended), daemon=True).start()
+        reader = replace(session, repeats_reads=False).reader  # a late sample would be that of another moment
+        threading.Thread(target=sampler.read_metrics, args=(reader, ended), daemon=True).start()
     try:
         yield sampler
     finally:
