@@ -11,11 +11,12 @@ from typing import Any
 
 from markupsafe import Markup
 
+from common.digests import FILES, list_digests
 from common.formats import FORMAT
 from load.capacity import usl
 from load.capacity.answers import answer_questions, list_losses, name_role
 from load.capacity.demand import fit_demand
-from load.capacity.result import CapacityResult, CapacitySearch
+from load.capacity.result import FILE, CapacityResult, CapacitySearch
 from load.capacity.search import HOLDS, Phase
 from load.capacity.sizing import SaturationPoint, estimate_sizes, find_saturation_point, fit_law
 from load.capacity.traffic import Traffic
@@ -75,9 +76,10 @@ class ConditionRow:
 def write(folder: Path) -> CapacityResult:
     """Write page, JSON and CSV next to the results of a search; raises RecordError and OSError."""
     result = CapacityResult.read(folder)
-    write_whole(folder / DATA, json.dumps(convert_to_json(result), indent=2, allow_nan=False) + "\n")
     write_whole(folder / TABLE, convert_to_csv(result))
     write_whole(folder / PAGE, render_page(result))
+    digests = {FILES: list_digests(folder / name for name in (FILE, TABLE, PAGE))}
+    write_whole(folder / DATA, json.dumps(convert_to_json(result) | digests, indent=2, allow_nan=False) + "\n")
     return result
 
 

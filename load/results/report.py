@@ -12,8 +12,10 @@ from typing import Any, TypeVar
 from hdrh.histogram import HdrHistogram
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
+from common.digests import FILES, list_digests
 from common.formats import FORMAT
 from environments.model import Objective
+from load.results import record
 from load.results.charts import Point, Timeline, draw_cpu_use, draw_latency_distribution, draw_latency_over_time
 from load.results.files import write_whole
 from load.results.objective import PERCENTILES, LoadSummary, compute_percentiles_ms, summarize_record
@@ -40,9 +42,10 @@ def write(folder: Path) -> LoadSummary:
     """Evaluate the record in a folder, and write page, JSON and CSV next to it; raises RecordError and OSError."""
     lines = read(folder)
     summary, timeline = summarize_record(lines), build_timeline(_select_lines(lines, Second))
-    write_whole(folder / DATA, json.dumps(convert_to_json(lines, summary), indent=2) + "\n")
     write_whole(folder / TABLE, convert_to_csv(timeline))
     write_whole(folder / PAGE, render_page(lines, summary, timeline))
+    digests = {FILES: list_digests(folder / name for name in (record.FILE, TABLE, PAGE))}
+    write_whole(folder / DATA, json.dumps(convert_to_json(lines, summary) | digests, indent=2) + "\n")
     return summary
 
 
