@@ -17,7 +17,7 @@ from chaos.faults.marks import Mark, MarksUnread, heal_marked, read_drains, read
 from chaos.faults.site import add_tagged_vms, adopt_cluster, follow_renamed_context, open_undiscovered
 from common.errors import describe_error
 from environments.load import EnvironmentInvalid, is_own_site
-from existing.cluster.session import AnySession, SiteSession, recall_any
+from existing.cluster.session import AnySession, SiteSession, open_site, recall_any
 from provisioning.action import ActionFailed
 from provisioning.target.state import StateTooNew, base
 
@@ -30,7 +30,7 @@ def heal_target(env: str, say: Callable[[str], None]) -> None:
     Raises HealFailed if one is left or may be left, EnvironmentLocked while a drill is at work, and the errors of
     `recall_any`.
     """
-    healing = _Healing(say)
+    healing = _Healing(env, say)
     try:
         opened = _open(env)
     except (OSError, StateTooNew) as error:
@@ -71,6 +71,7 @@ def _using_empty_state() -> Iterator[None]:
 
 @dataclass
 class _Healing:
+    env: str
     say: Callable[[str], None]
     failures: list[str] = field(default_factory=list)
     _lines: list[str] = field(default_factory=list)
@@ -110,25 +111,33 @@ class _Healing:
         except (ActionFailed, OSError) as error:
             self.failures.append(f"{UNKNOWN}:\n  {error}")
             marks = error.marks if isinstance(error, MarksUnread) else []
-        self._heal_marked(session, marks)
+        self._marks += marks
+        failures = self._heal_marked(session, marks)
+        if failures and isinstance(session, SiteSession):
+            with suppress(EnvironmentInvalid, OSError):  # SSH needs an address, which may be unknown or outdated
+                if (present := add_tagged_vms(open_site(self.env))).facts.machines != session.facts.machines:
+                    failures = self._heal_marked(present, marks)
+        self.failures += failures
 
     def _heal_drains(self, session: SiteSession) -> None:
         marks = []
         try:
             session = follow_renamed_context(session)
             if marks := read_drains(session):
-                self._heal_marked(adopt_cluster(session), marks)
+                self.failures += self._heal_marked(adopt_cluster(session), marks)
+                self._marks += marks
         except OSError as error:
             # After another fault, the API may still be starting. The drill of that fault has undone all drains first.
             if marks or not (self._marks or self._has_journal):
                 self.failures.append(f"{UNKNOWN}:\n  {error}")
 
-    def _heal_marked(self, session: AnySession, marks: list[Mark]) -> None:
-        self._marks += marks
+    def _heal_marked(self, session: AnySession, marks: list[Mark]) -> list[str]:
+        """Returns the failures."""
         try:
             self._say_once(heal_marked(session, marks))
         except HealFailed as error:
-            self.failures.append(str(error))
+            return [str(error)]
+        return []
 
     def _say_once(self, lines: Iterable[str]) -> None:
         for line in lines:

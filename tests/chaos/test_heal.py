@@ -23,7 +23,7 @@ from lab.pve import role
 from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
 from provisioning.clients.ssh import Shell
 from tests.chaos.test_drains_and_hosts import ALLOWED, is_cordoned, plan
-from tests.chaos.test_existing_site_drills import pve, run_short_drill, site  # noqa: F401 - fixtures
+from tests.chaos.test_existing_site_drills import pve, run_short_drill, session_with_ssh, site  # noqa: F401 - fixtures
 from tests.chaos.test_marks import cut_power, killed, served, session  # noqa: F401 - fixtures
 from tests.support.lab_client import TOKEN
 
@@ -119,6 +119,13 @@ def test_outdated_facts_hide_no_mark(served, session, killed, outdated):
     cut_power(session, 102)
     leave_drain(served)
     assert (heal(served), served.pve.runs(102), is_cordoned(served)) == ((0, BOTH), True, False)
+
+
+def test_fault_that_needs_ssh_is_undone_on_a_machine_that_the_facts_lack(served, session_with_ssh, killed):
+    (file,) = session_with_ssh.state.folder.glob("facts-*.json")
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"machines": []}))
+    marks._write_first(session_with_ssh, [PendingHeal("kubelet stopped", 102)])
+    assert heal(served) == (0, "healed: kubelet stopped of node2\n")
 
 
 def test_marks_are_healed_beside_the_state_of_a_later_version(served, session, killed):
