@@ -33,7 +33,7 @@ def run(env: str, chaos: str) -> None:
 def setup(
     env: str, chaos: str, ci: str | None, *, dry_run: bool, user: bool, remove: bool, change: bool = False
 ) -> None:
-    """Let systemd start the nights here, or print a CI job."""
+    """Let systemd start the nights here, or print a CI job; raises NightError."""
     environment = _load(env)
     if chaos and (why := explain_denial(environment, chaos)):
         raise NightError(why)
