@@ -53,6 +53,7 @@ BY_KEY = {
     "site.database": "a host name or an IP address",
     "storage": "the name of a storage: a letter, then letters, digits and the characters _ . -",
     "sysctls": "the name of a kernel parameter, such as net.ipv4.ip_forward",
+    "tables_without_wait": "the name of a table, in which * stands for any characters, such as wp_statistics_*",
     "tag": "haproof- and then lowercase letters, digits and the characters _ . -",
     "token_id": "USER@REALM!NAME, such as haproof@pve!build",
     "user": "a login name of letters, digits and the characters _ . @ -",

@@ -45,7 +45,7 @@ AccessLogs = Annotated[
     list[Path] | None,
     typer.Option(metavar="FILE...", help="The files of an access log, also compressed: its peak and its pages."),
 ]
-MoreFiles = Annotated[list[Path] | None, typer.Argument(metavar="FILE", help="Further files of --access-log.")]
+MoreFiles = Annotated[list[Path] | None, typer.Argument(hidden=True)]  # of --access-log
 LogHosts = Annotated[
     list[str] | None,
     typer.Option(metavar="HOST", help="A host of the log whose visitors count; repeatable (default: the site's own)."),

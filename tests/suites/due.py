@@ -58,7 +58,7 @@ SUBJECTS = {
     "takeover": (*BUILD, "provisioning/target/*", "common/formats.py"),
     "interruptions": (*BUILD, "provisioning/target/*", "provisioning/action.py"),
     "build-power-cuts": (*BUILD, *UNSYNCED, "provisioning/target/*", "*/durable.py", "provisioning/images/*"),
-    "power-cuts": (*WORDPRESS, *UNSYNCED, "provisioning/nodes/*"),
+    "power-cuts": (*WORDPRESS, *UNSYNCED, "provisioning/nodes/*", "provisioning/durability/*"),
     "shop-power-cuts": (*WORDPRESS, *UNSYNCED),
     "repairs": (*BUILD, *FAULTS),
     "pipeline": ("haproof/compare/*", "certificate/history/*", "chaos/baseline.py", *FAULTS),
