@@ -39,6 +39,9 @@ HANGING_S = 1.5
 SLOWER_FACTOR = 3.0
 # So long without a failure starts a drill, and ends each round: enough for three results of the slowest probe.
 STEADY_S = 6.0
+# A service that fails so many times anew after a repair may go on so. It has recovered only after twice its last pause
+# between failures, but needs no more than QUIET_MAX_S: a round waits for 90 s.
+RELAPSES, QUIET_MAX_S = 3, 60.0
 # Normally undoing a fault takes seconds; if it takes longer, an outage may be the hypervisor's fault.
 HEAL_MAX_S = 60.0
 
@@ -55,6 +58,8 @@ TOLERANCES = (
     "as requests are sent to replicas at random.",
     f"A service has not recovered if half of its last requests take more than {RESPONSE_MAX_S:g} s, and "
     f"{SLOWER_FACTOR:g} times as long as before the fault.",
+    f"After the repair, a service may fail anew {RELAPSES - 1} times within its limit. If it fails more often, it must "
+    f"then work for twice as long as between those failures, up to {QUIET_MAX_S:g} s.",
     f"On a site that haproof did not build, single failed requests that are over {STEADY_S:g} s apart may have been "
     "lost on their way. If they alone break a limit, the drill is inconclusive.",
     "Requests that were not measured are judged as served and as failed; if the results differ, the drill is "

@@ -103,14 +103,14 @@ def complete_budgets(function: BudgetFunction, context: BudgetContext) -> Mappin
     """The budgets of `function`, those that a page cache adds, and those of editors: they need what pages need.
 
     An editor sends one request at a time. One that hangs at a lost machine may outlast the fault, and shows nothing
-    about a takeover or a share; but each that is sent after the budget must succeed.
+    about a takeover; but each that is sent after the budget must succeed.
     """
     budgets = function(context)
     if context.roles.caches:
         budgets = {**_compute_cache_budgets(function, context, budgets), **budgets}
     if "page/vip" not in budgets:
         return budgets
-    writing = replace(budgets["page/vip"].with_pending(EDITOR_TIMEOUT_S), takeover=False, failing_share=None)
+    writing = replace(budgets["page/vip"].with_pending(EDITOR_TIMEOUT_S), takeover=False)
     return {**dict.fromkeys(EDITORS, writing), **budgets}
 
 

@@ -134,7 +134,7 @@ WRITTEN_WITHIN_S = 0.2  # a result is in its file by then, on a busy machine too
 AFTERWARDS_S = STEADY_S  # so long without a failure ends a round
 AFTERWARDS_MAX_S = 1.5 * EDITOR_TIMEOUT_S  # a write that hangs may time out first; then the next one must succeed
 HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 60.0, 2.0
-RECENT_S = 45.0  # no check of a running drill looks at older results
+RECENT_S = 45.0  # no check of a running drill looks at older results, except at failures
 FIRST_RESULTS_TIMEOUT_S = 120.0
 Observer = Callable[[Sequence[Machine]], None]
 
@@ -553,10 +553,10 @@ class DrillEngine(ABC, Generic[Data]):
         return ended_s
 
     def _read_results(self) -> Sequence[Event]:
-        """The results of probes and writers in the last RECENT_S."""
+        """The results of probes and writers in the last RECENT_S, and all earlier failures."""
         since_s = time.monotonic() - RECENT_S
         new = [one for tail in self._tails for one in tail.read() if isinstance(one, ProbeResult | WriteResult)]
-        self._results = [result for result in (*self._results, *new) if result.ended_s >= since_s]
+        self._results = [result for result in (*self._results, *new) if result.ended_s >= since_s or result.error]
         return self._results
 
     def _inject_and_heal(self, event_writer: EventWriter, faults: Sequence[PlannedFault]) -> None:
@@ -623,7 +623,7 @@ class DrillEngine(ABC, Generic[Data]):
 
     def _await_recovery(self, event_writer: EventWriter, services: Collection[str]) -> None:
         """Wait until the target is healthy, then until all has worked for AFTERWARDS_S; raises TargetFailed."""
-        self._start_phase(event_writer, "redundancy")
+        repaired_s = self._start_phase(event_writer, "redundancy")
         self._await_healthy()
         self._start_phase(event_writer, "afterwards")
         self._monitor.wait(AFTERWARDS_S + WRITTEN_WITHIN_S)
@@ -632,7 +632,7 @@ class DrillEngine(ABC, Generic[Data]):
             self._monitor.wait()
             self._steady_until_s = time.monotonic() - WRITTEN_WITHIN_S  # the next phase starts where this check ends
             since_s = self._steady_until_s - AFTERWARDS_S
-            return not list_unrecovered(self._read_results(), services, since_s, self._slow_s)
+            return not list_unrecovered(self._read_results(), services, since_s, self._slow_s, repaired_s)
 
         with suppress(DeadlineExceeded):  # the record shows which service did not recover
             poll("every service", recovered, timeout_s=AFTERWARDS_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)

@@ -107,7 +107,7 @@ def find_outages(service: str, probes: Iterable[ProbeResult], baseline: Baseline
         for probe in ordered_probes
         if not probe.ok and not any(_is_in_gap(gap, probe, baseline) for gap in outages)
     ]
-    for episode in _group_failures(failed):
+    for episode in group_failures(failed, FAILURE_GAP_S):
         matching_gap = next((gap for gap in short_gaps if _contains_failures(gap, episode, baseline)), None)
         if matching_gap is None:
             outages.append(_build_partial_outage(service, ordered_probes, episode, baseline))
@@ -167,11 +167,11 @@ def _contains_failures(gap: Outage, episode: Sequence[ProbeResult], baseline: Ba
     return sent_in_gap and (finished_in_gap or gap.requests - gap.failed <= 1)
 
 
-def _group_failures(failed: Sequence[ProbeResult]) -> list[list[ProbeResult]]:
-    """Failures that are closer together than `FAILURE_GAP_S`, in groups."""
+def group_failures(failed: Sequence[ProbeResult], gap_s: float) -> list[list[ProbeResult]]:
+    """Failures that are closer together than `gap_s`, in groups."""
     episodes: list[list[ProbeResult]] = []
     for probe in failed:
-        if episodes and probe.intended_s - episodes[-1][-1].intended_s <= FAILURE_GAP_S:
+        if episodes and probe.intended_s - episodes[-1][-1].intended_s <= gap_s:
             episodes[-1].append(probe)
         else:
             episodes.append([probe])

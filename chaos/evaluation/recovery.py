@@ -4,10 +4,11 @@ import math
 import statistics
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
+from typing import NamedTuple
 
 from certificate.names import WATCHED, name_service
-from certificate.tolerances import RESPONSE_MAX_S, SLOWER_FACTOR, STEADY_S
-from chaos.evaluation.outages import group_by_service
+from certificate.tolerances import QUIET_MAX_S, RELAPSES, RESPONSE_MAX_S, SLOWER_FACTOR, STEADY_S
+from chaos.evaluation.outages import group_by_service, group_failures
 from chaos.record.history import Event, History, Phase, ProbeResult
 from common.page_cache import GRACE_S, LIFETIME_S
 from common.verdict import Finding, Verdict
@@ -16,16 +17,42 @@ REPLICA = "pod/"  # prefix of the services that probe the replica on one worker
 FILES_OF_A_REPLICA = ("nfs/read", "nfs/write")  # probed in the volume of one replica
 
 
-def list_unrecovered(
-    events: Iterable[Event], services: Collection[str], since_s: float, slow_s: Mapping[str, float] | None = None
-) -> list[str]:
-    """The services that, since `since_s`, have failed a request, served none, served only old pages, or were slow.
+class Relapses(NamedTuple):
+    """The times that a service has failed anew after a repair. It has recovered if it works until `quiet_until_s`."""
 
-    `slow_s` is from `compute_slow_s`. A drill waits for more than the judge demands, who may count one request less.
+    number: int
+    last_began_s: float
+    quiet_until_s: float
+
+
+def find_relapses(probes: Iterable[ProbeResult], repaired_s: float) -> Relapses | None:
+    """None if they are too few for a pattern. `probes` are in the order of sending; single failures do not count."""
+    episodes = group_failures([probe for probe in probes if not probe.ok], STEADY_S)
+    relapses = [episode for episode in episodes if len(episode) > 1 and episode[0].intended_s > repaired_s]
+    if len(relapses) < RELAPSES:
+        return None
+    pause_s = max(later[0].intended_s - one[-1].intended_s for one, later in pairwise(relapses[-RELAPSES:]))
+    last = relapses[-1]
+    return Relapses(len(relapses), last[0].intended_s, last[-1].intended_s + min(2 * pause_s, QUIET_MAX_S))
+
+
+def list_unrecovered(
+    events: Iterable[Event],
+    services: Collection[str],
+    since_s: float,
+    slow_s: Mapping[str, float] | None = None,
+    repaired_s: float = math.inf,
+) -> list[str]:
+    """The services that, in STEADY_S from `since_s`, have failed a request, served none, only old pages, or slowly.
+
+    So are those that may still relapse. `slow_s` is from `compute_slow_s`. A drill waits for more than the judge
+    demands, who may count one request less.
     """
     probes = group_by_service(events, services)
 
     def works(service: str) -> bool:
+        if (relapses := find_relapses(probes.get(service, ()), repaired_s)) and relapses.quiet_until_s > since_s:
+            return False
         recent = [one for one in probes.get(service, ()) if one.ended_s >= since_s]
         is_fast = 3 * len(_list_slow(recent, (slow_s or {}).get(service, math.inf))) < len(recent)
         return is_fast and all(one.ok for one in recent) and not explain_old_pages(recent)
@@ -95,7 +122,23 @@ def _check_service(
         took = f"{len(slow)} of {len(last)} requests took up to {max(slow):.1f} s"
         return Finding(Verdict.REFUTED, f"{what}, it stayed slow: {took}, {slow_s:.1f} s allowed")
     old = explain_old_pages([probe for probe in results if probe.ended_s >= following.at_s - steady_s])
-    return Finding(Verdict.REFUTED, f"{what}, {old}") if old else None
+    if old:
+        return Finding(Verdict.REFUTED, f"{what}, {old}")
+    return _check_relapses(history, service, probes, phase, following)
+
+
+def _check_relapses(
+    history: History, service: str, probes: Sequence[ProbeResult], phase: Phase, following: Phase
+) -> Finding | None:
+    earlier = [one.at_s for one in history.select(Phase) if one.name == "redundancy" and one.at_s <= phase.at_s]
+    of_round = (probe for probe in probes if probe.ended_s < following.at_s)
+    relapses = find_relapses(of_round, max(earlier, default=phase.at_s))
+    if relapses is None or relapses.quiet_until_s <= following.at_s:
+        return None
+    what = f"{name_service(service)}: failed anew {relapses.number} times after the repair"
+    if relapses.last_began_s >= phase.at_s:
+        return Finding(Verdict.REFUTED, f"{what}, also when the target was healthy again")
+    return Finding(Verdict.INCONCLUSIVE, f"{what}, and the record ends before it shows an end of that")
 
 
 def explain_old_pages(probes: Sequence[ProbeResult]) -> str:
