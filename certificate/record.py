@@ -58,7 +58,8 @@ class ScenarioRecord(CertificateModel):
     """One scenario of a run: its text, its verdict, and its evidence files, relative to the folder.
 
     `command` runs it again. `gap` is the kind of reason why it has no result, with details in `reason`. `earlier` is
-    the last result of a drill that this run left out. Old certificates lack `command`, `tags` and `gap`.
+    the last result of a drill that this run left out. `breaks` are the promises that its failed drill is about;
+    if there are none, it has one verdict for all of `promises`. Old certificates lack `command`, `tags` and `gap`.
     """
 
     feature: str
@@ -73,6 +74,7 @@ class ScenarioRecord(CertificateModel):
     evidence: tuple[str, ...] = ()
     command: str = ""
     earlier: EarlierResult | None = None
+    breaks: tuple[str, ...] = ()
 
     @property
     def finding(self) -> Finding:
@@ -94,10 +96,21 @@ class ScenarioRecord(CertificateModel):
         """Whether this is a drill that the owner wrote."""
         return OWN_DRILL in self.tags
 
-    def tests(self, promise: str) -> bool:
-        """Whether it is evidence about a promise: it has its tag, or has lost a write."""
+    def for_promise(self, promise: str) -> "ScenarioRecord | None":
+        """The scenario as evidence about a promise; None unless it has that tag, or breaks that promise."""
         has_lost = self.verdict is Verdict.REFUTED and LOST in self.reason
-        return promise in self.promises or (promise == DURABILITY and has_lost)
+        if promise in self.breaks or (promise == DURABILITY and has_lost):
+            return self
+        if promise not in self.promises:
+            return None
+        reason = f"its drill has failed by a rule of {', '.join(self.breaks)}"
+        untested = {"verdict": Verdict.NOT_TESTED, "reason": reason, "gap": Gap.IMPOSSIBLE}
+        return self.model_copy(update=untested) if self.breaks else self
+
+
+def select_evidence(scenarios: Iterable[ScenarioRecord], promise: str) -> tuple[ScenarioRecord, ...]:
+    """The scenarios that test a promise, each with its verdict about that promise."""
+    return tuple(filter(None, (scenario.for_promise(promise) for scenario in scenarios)))
 
 
 class SlowerFigure(CertificateModel):
@@ -178,8 +191,7 @@ def with_verdicts(
     """The promises with the verdicts that follow from the scenarios."""
     rows = []
     for row in promises:
-        related = [scenario for scenario in scenarios if scenario.tests(row.promise.id)]
-        finding = evaluate(row.promise, related, row.limit, rules).finding
+        finding = evaluate(row.promise, select_evidence(scenarios, row.promise.id), row.limit, rules).finding
         changes = {"verdict": finding.verdict, "reason": finding.reason, "by_design": finding.by_design}
         rows.append(row.model_copy(update=changes))
     return tuple(rows)
@@ -317,7 +329,7 @@ class Record(CertificateModel, Versioned):
 
     def of(self, promise: str) -> tuple[ScenarioRecord, ...]:
         """The scenarios that test a promise, in the order of the features."""
-        return tuple(scenario for scenario in self.scenarios if scenario.tests(promise))
+        return select_evidence(self.scenarios, promise)
 
     def with_computed_verdicts(self) -> "Record":
         """The same run, with the verdict of each promise and the run's outcome computed from its scenarios."""

@@ -22,6 +22,7 @@ from certificate.output.evidence import Evidence, make_private
 from certificate.output.redaction import Redactor
 from certificate.verdict import select_deciding_finding
 from chaos import baseline
+from chaos.attempts import run_attempts
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.report import print_result, write_report
@@ -319,11 +320,11 @@ def _run_drill(
     folder = out / session.environment.name / f"{datetime.now(UTC):%Y%m%dT%H%M%SZ}-{drill.name}"
     name, say = f"drill {drill.name}", partial(Console(stderr=True).print, highlight=False, markup=False)
     create_run = choose_run(session, MaintenanceRun if drill in MAINTENANCE.values() else DrillRun)
-    running = create_run(healer, drill, seed, folder, repeat_command, say)
+    first = create_run(healer, drill, seed, folder, repeat_command, say)
     work, started_s = WorkEstimate(name, (name,), Durations(session.state.durations)), time.monotonic()
     with Evidence(folder).recording(redactor), LINE.showing(work.status):
-        running.run()
-    if not running.interrupted:
+        running = run_attempts(first)
+    if running is first and not running.interrupted:
         work.durations.keep({name: time.monotonic() - started_s})
     with _report_evaluation_errors():
         result = write_report(folder)

@@ -127,6 +127,10 @@ class MaintenanceRun(DrillRun):
     _watch: RecordedSteps = field(init=False)
     _working_since_s: float | None = field(default=None, init=False)
 
+    def explain_repetition(self) -> str:
+        """Its work is done after one attempt."""
+        return ""
+
     def _prepare_target(self) -> tuple[RoleSnapshot, Timers]:
         """The rest of the build comes before the probes. It also finishes what a run that was killed has left."""
         self._watch = RecordedSteps(self.say)

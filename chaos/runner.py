@@ -24,6 +24,7 @@ from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.effect import SILENCING_FAULTS
 from chaos.evaluation.injected import label_fault
 from chaos.evaluation.outages import explain_unsteady, group_by_service
+from chaos.evaluation.pressure import is_target_local
 from chaos.evaluation.recovery import compute_slow_s, list_unrecovered
 from chaos.faults.journal import HealFailed, Journal
 from chaos.faults.kinds import FilterFault
@@ -58,6 +59,7 @@ from chaos.record.history import (
     DROPPED,
     EMULATED,
     FILE,
+    FIRST_ATTEMPT,
     NO_RESPONSE,
     Aborted,
     DrillHeader,
@@ -68,6 +70,7 @@ from chaos.record.history import (
     History,
     HistoryError,
     Phase,
+    Pressure,
     ProbeResult,
     StateChange,
     StoredItem,
@@ -96,7 +99,7 @@ from common.exits import note_start
 from common.interrupts import noticing_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
-from common.verdict import NotTested
+from common.verdict import NotTested, Verdict
 from environments.model import Machine
 from environments.roles import Role
 from existing.cluster.session import AnySession
@@ -193,7 +196,7 @@ class DrillEngine(ABC, Generic[Data]):
 
     `clock_s` is the wall clock. `observe` is called with the machines of each fault as soon as it is injected, and must
     return before the fault is due to end. `interrupted` says afterwards that Ctrl-C was pressed: no other drill should
-    start.
+    start. `healthy_timeout_s` lengthens the wait for a healthy target.
     """
 
     session: AnySession
@@ -205,6 +208,7 @@ class DrillEngine(ABC, Generic[Data]):
     say: Callable[[str], None]
     clock_s: Callable[[], float] = time.time
     observe: Observer | None = None
+    healthy_timeout_s: float = 0.0
     interrupted: bool = field(default=False, init=False)
     _target: StateReader = field(init=False)
     _monitor: SafetyMonitor = field(init=False)
@@ -216,6 +220,7 @@ class DrillEngine(ABC, Generic[Data]):
     _has_aborted: bool = field(default=False, init=False)
     _healing: bool = field(default=False, init=False)
     _recovery: Budget = field(default=NO_OUTAGE, init=False)
+    _local_doubt: str = field(default="", init=False)
 
     def __post_init__(self) -> None:
         self._began_s = time.monotonic()
@@ -246,7 +251,7 @@ class DrillEngine(ABC, Generic[Data]):
             with self._marks:
                 self._run(processes, exit_stack)  # at the same time, the recorders import their modules
         if not self.interrupted:
-            self._save_logs()
+            self._review_record()
         try:
             if not (self.interrupted or self._has_aborted):
                 self._restore_placement()
@@ -433,8 +438,9 @@ class DrillEngine(ABC, Generic[Data]):
                 cleanup.result()
             return roles.result(), timers.result()
 
+        timeout_s = max(HEALTHY_TIMEOUT_S, self.healthy_timeout_s)
         try:
-            prepared = poll("a healthy target", read_target, timeout_s=HEALTHY_TIMEOUT_S, interval_s=CHECK_INTERVAL_S)
+            prepared = poll("a healthy target", read_target, timeout_s=timeout_s, interval_s=CHECK_INTERVAL_S)
         except UNREACHABLE_ERRORS as error:
             problem = "could not be checked" if isinstance(error.__cause__, HealthUnknown) else "is not healthy"
             raise DrillNotStarted(f"the target {problem}, so no fault is injected: {error}") from error
@@ -474,10 +480,13 @@ class DrillEngine(ABC, Generic[Data]):
         for limit in compute_time_limits(self.session.environment, self.drill, context, promised_s):
             event_writer.record(limit.model_copy(update={"machine": machine}))
 
-    def _save_logs(self) -> None:
-        """After a broken rule. The result does not depend on them, so no error ends the run."""
+    def _review_record(self) -> None:
+        """Note a doubt, and save logs after a broken rule. The result needs neither, so no error ends the run."""
         try:
-            if span := evaluate_record(History.read(self.folder)).broken_s:
+            result = evaluate_record(history := History.read(self.folder))
+            if result.finding.verdict is Verdict.INCONCLUSIVE and is_target_local(history.select(Pressure)):
+                self._local_doubt = result.finding.reason
+            if span := result.broken_s:
                 began_s, ended_s = (at_s + self._clock.offset_s for at_s in span)
                 save_logs(self.session, self._list_events, (began_s, ended_s), self.folder)
         except (HistoryError, OSError, KeyboardInterrupt) as error:
@@ -662,9 +671,13 @@ class DrillEngine(ABC, Generic[Data]):
 
 @dataclass
 class DrillRun(DrillEngine[DrillData]):
-    """A drill on a target that haproof has built; `chaos.existing.runner` has that of other sites."""
+    """A drill on a target that haproof has built; `chaos.existing.runner` has that of other sites.
+
+    `first_doubt` is why the attempt before this one was inconclusive (`chaos.attempts`).
+    """
 
     session: Session
+    first_doubt: str = ""
     _target: TargetState = field(init=False)
     _rates: Rates = field(init=False)
 
@@ -672,9 +685,22 @@ class DrillRun(DrillEngine[DrillData]):
         super().__post_init__()
         self._target = TargetState(self.session)
 
+    @property
+    def recovery_s(self) -> float:
+        """After the run: how long the target may take to be healthy."""
+        return self._recovery.total_s
+
+    def explain_repetition(self) -> str:
+        """After the run: why it was inconclusive, if this computer also runs the target; otherwise empty."""
+        return "" if self.interrupted else self._local_doubt
+
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
         is_emulated = roles.caches and (edge := self.session.environment.edge) and edge.api_url
-        states = {CLOUDFLARE: EMULATED if is_emulated else "", RATES: self._rates.reason}
+        states = {
+            CLOUDFLARE: EMULATED if is_emulated else "",
+            RATES: self._rates.reason,
+            FIRST_ATTEMPT: self.first_doubt,
+        }
         return {subject: state for subject, state in states.items() if state}
 
     def _plan(self, roles: RoleSnapshot, timers: Timers) -> Sequence[Sequence[PlannedFault]]:
@@ -685,7 +711,7 @@ class DrillRun(DrillEngine[DrillData]):
         return DrillData(self.session, f"{int(time.time()) % 10**8:08d}")
 
     def _plan_probes(self, roles: RoleSnapshot, targets: Sequence[Machine]) -> ProbePlan:
-        self._rates = choose_rates(self.session)
+        self._rates = choose_rates(self.session, lowest=bool(self.first_doubt))
         return plan_probes(self._target, roles, targets, self._rates)
 
     def _plan_writes(

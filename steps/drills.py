@@ -19,6 +19,7 @@ from pytest_bdd import given, then, when
 from certificate.names import name_service
 from certificate.pytest_plugin import EVIDENCE, get_template
 from certificate.verdict import OWN_DRILL
+from chaos.attempts import run_attempts
 from chaos.drills import DRILLS, Drill
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import COLUMNS, format_result, write_report
@@ -82,8 +83,8 @@ class DrillRunner:
         create_run = choose_run(self.target, DrillRun)
         guard = self.healer.guard if self.healer else start_healer
         with guard(self.target.state, self.env) as healer:
-            running = create_run(healer, drill, self.seed, folder, repeat_command, self._say_wrapped, observe=observe)
-            running.run()
+            first = create_run(healer, drill, self.seed, folder, repeat_command, self._say_wrapped, observe=observe)
+            running = run_attempts(first)
         result = write_report(folder)
         for line in format_result(History.read(folder), result).splitlines():
             self.say(line)

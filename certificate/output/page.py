@@ -15,8 +15,9 @@ from certificate.history.trend import EARLIER_RUNS_MIN
 from certificate.impact import DRAIN, Impact, ReaderImpact, VisitorLoss, format_seconds
 from certificate.limits import AVAILABILITY
 from certificate.names import SERVICES, WRITE_NAMES, name_figure, name_role, name_service
+from certificate.output.problems import ROWS_MAX, list_problems
 from certificate.prediction import PredictedLoss
-from certificate.record import TOO_SLOW, MachineRecord, PromiseRecord, Record, ScenarioRecord
+from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import DRILL, Outcome, select_deciding_finding
 from certificate.waits import describe_waits
 from certificate.writes import describe_writes, summarize_writes
@@ -45,7 +46,7 @@ ICONS = {
 }
 SIGNS = {"good": "✓", "bad": "✗", "missing": "·", "unknown": "?"}
 RESULTS = {Verdict.PROVEN: "passed", Verdict.REFUTED: "failed"}
-NAMED_MAX = 3  # promises that the first screen explains
+NAMED_MAX = 3  # untested promises whose text is shown
 HOST_LOST, HOST_COLUMNS = "hypervisor lost", 2  # the name of that fault; machines in a row of a host
 NO_HOST = "no host was tested"
 PROBLEM_VERDICTS = (Verdict.REFUTED, Verdict.INCONCLUSIVE)
@@ -115,15 +116,6 @@ class DrillView:
     def badness(self) -> tuple[bool, tuple[float, ...]]:
         """The sort key: highest for failed drills, then for those in which visitors lost most."""
         return self.verdict in PROBLEM_VERDICTS, self.lost
-
-
-@dataclass(frozen=True)
-class PromiseProblem:
-    """A promise that was broken or is inconclusive, and why; the promises `others` have the same reason."""
-
-    row: PromiseRecord
-    reason: str
-    others: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -227,12 +219,11 @@ def render_certificate(record: Record, folder: Path) -> str:
     return template.render(
         record=record,
         verdict=summarize_tested_promises(record.promises) + own_summary,
-        troubles=_list_problems(record, failures),
-        named_max=NAMED_MAX,
+        problems=list_problems(record, [promise for promise in ids if _is_unnoticed(promise, failures)]),
+        rows_max=ROWS_MAX,
         readers=_summarize_readers(built_in),
         writes=summarize_writes(failure.data for failure in failures),
         editors=max((one for one in built_in if one.impact and one.impact.editors), key=_get_editors_s, default=None),
-        too_slow=TOO_SLOW,
         intervals_s=_list_intervals_s(failures),
         helped=_list_help(failures),
         untested=[*_describe_untested_hosts(record, built_in), *_describe_untested(record, boxes)],
@@ -310,31 +301,10 @@ def _summarize_readers(failures: Sequence[DrillView]) -> str:
     return f"{worst}{'' if is_certain else ' (in doubt)'}. The table has all drills."
 
 
-def _list_problems(record: Record, failures: Sequence[DrillView]) -> Sequence[PromiseProblem]:
-    """Failed promises, then inconclusive ones, then those that fail by design; each reason once.
-
-    Those that only a slow computer left inconclusive have a line of their own.
-    """
-    by_reason: dict[str, list[PromiseRecord]] = {}
-    for row in record.promises:
-        failed = [one for one in record.of(row.promise.id) if one.failed]
-        if row.verdict in PROBLEM_VERDICTS and not (failed and all(one in record.overloaded for one in failed)):
-            by_reason.setdefault(_describe_problem(row, record, failures).reason, []).append(row)
-    problems = [
-        PromiseProblem(row, reason, tuple(one.promise.id for one in others))
-        for reason, (row, *others) in by_reason.items()
-    ]
-    return sorted(problems, key=lambda one: (one.row.evaluated.by_design, one.row.verdict is Verdict.INCONCLUSIVE))
-
-
-def _describe_problem(row: PromiseRecord, record: Record, failures: Sequence[DrillView]) -> PromiseProblem:
-    if not row.evaluated.by_design:
-        failed = [one for one in record.of(row.promise.id) if one.verdict is row.verdict]
-        reasons = [f"{one.name}: {one.reason}" for one in failed if one not in record.overloaded]
-        return PromiseProblem(row, reasons[0] if reasons else row.reason)
-    losses = [one.loss for one in failures if any(row.promise.id in scenario.promises for scenario in one.scenarios)]
-    unnoticed = row.promise.id != AVAILABILITY and bool(losses) and all(one and not any(one.lost) for one in losses)
-    return PromiseProblem(row, f"{row.reason}{'; visitors notice nothing' if unnoticed else ''}")
+def _is_unnoticed(promise: str, failures: Sequence[DrillView]) -> bool:
+    """Whether the promise has drills, and visitors have noticed none of them."""
+    losses = [one.loss for one in failures if any(promise in scenario.promises for scenario in one.scenarios)]
+    return promise != AVAILABILITY and bool(losses) and all(one and not any(one.lost) for one in losses)
 
 
 def _describe_untested(record: Record, boxes: Sequence[MachineBox]) -> Iterator[str]:

@@ -38,7 +38,7 @@ def _list_failures(record: Record) -> list[str]:
     failures = [record.interrupted] if record.interrupted else []
     for one in sorted(record.scenarios, key=lambda one: one.verdict is not Verdict.REFUTED):
         if one.failed and one.reason != NOT_REACHED.reason:
-            promises = "" if one.is_own else f"{', '.join(one.promises) or 'no promise, but'}: "
+            promises = "" if one.is_own else f"{', '.join(one.breaks or one.promises) or 'no promise, but'}: "
             failures.append(f"{promises}{one.name}: {'not measured' if one in record.overloaded else one.reason}")
     return failures
 

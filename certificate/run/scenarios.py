@@ -10,6 +10,7 @@ import pytest
 from pytest_bdd.parser import ScenarioTemplate
 from pytest_bdd.scenario import scenario_wrapper_template_registry
 
+from certificate.attribution import list_broken_promises
 from certificate.output.evidence import Evidence
 from certificate.output.page import RESULTS, VERDICT
 from certificate.output.redaction import Redactor
@@ -101,7 +102,11 @@ class ScenarioResults:
         records, scenarios = [], self._list_scenarios(design)
         for number, (scenario, feature, text, tags) in enumerate(scenarios, start=1):
             run = self._scenario_runs.get(scenario, ScenarioRun())
-            finding = select_deciding_finding([*run.findings, *_read_drill_findings(run)])
+            of_drills, broken = _read_drills(run)
+            finding = select_deciding_finding([*run.findings, *of_drills])
+            # A failed drill ends its scenario. A second failure is that of another example of an outline.
+            is_only_failure = sum(one.verdict is Verdict.REFUTED for one in run.findings) <= 1
+            breaks = list_broken_promises(tags & promises, broken) if tags & promises and is_only_failure else ()
             files: list[str] = []
             if evidence:
                 files += [evidence.write_log(number, scenario.name, "\n".join(run.logs))] if run.logs else []
@@ -119,6 +124,7 @@ class ScenarioResults:
                     duration_s=run.duration_s,
                     evidence=tuple(files),
                     command=self._build_repeat_command(scenario),
+                    breaks=tuple(sorted(breaks)),
                 )
             )
         return tuple(records)
@@ -141,18 +147,19 @@ class ScenarioResults:
         return shlex.join(["haproof", "certify", "--env", env, "--no-build", "-k", name]) if name else ""
 
 
-def _read_drill_findings(run: ScenarioRun) -> list[Finding]:
-    """The stored results of a scenario's drills: whatever its steps have read of them, it cannot end better."""
-    findings = []
+def _read_drills(run: ScenarioRun) -> tuple[list[Finding], list[str]]:
+    """The stored results of a scenario's drills, and what has broken a rule. The scenario cannot end better."""
+    findings, broken = [], []
     for file in (folder / VERDICT for folder in run.folders):
         try:
             drill = json.loads(file.read_text())
             findings.append(Finding(Verdict(drill["verdict"]), drill["reason"]))
+            broken += drill.get("broken", ())
         except FileNotFoundError:
             continue  # the evidence is not that of a drill, or the drill did not start
         except (OSError, ValueError, KeyError) as error:
             findings.append(Finding(Verdict.INCONCLUSIVE, f"{file} cannot be read: {type(error).__name__}: {error}"))
-    return findings
+    return findings, broken
 
 
 def get_template(item: pytest.Item) -> ScenarioTemplate | None:

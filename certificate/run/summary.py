@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from certificate.output.terminal import wrap, write_outcome, write_promise
-from certificate.record import PromiseRecord, Record, ScenarioRecord
+from certificate.record import PromiseRecord, Record, ScenarioRecord, select_evidence
 from certificate.run.scenarios import SITE
 from common.command import spell
 from common.verdict import Verdict
@@ -35,7 +35,7 @@ def write_promises(
     """Print a line for each promise; with -v, its untested scenarios."""
     terminal.section("promises")
     for row in promises:
-        write_promise(terminal, row, [scenario for scenario in scenarios if scenario.tests(row.promise.id)])
+        write_promise(terminal, row, select_evidence(scenarios, row.promise.id))
 
 
 def write_verdict(terminal: pytest.TerminalReporter, record: Record, folder: Path) -> None:

@@ -82,7 +82,7 @@ def _find_shortages(history: History) -> Iterator[Doubt]:
     """On hardware of its own, the target's pressure is a cause, and this computer's shows in late probes."""
     samples = history.select(Pressure)
     own = [sample for sample in samples if not sample.machine]
-    is_shared = any(sample.machine and sample.is_local for sample in samples)
+    is_shared = pressure.is_target_local(samples)
     for field in pressure.SHORTAGES if is_shared else [pressure.STEAL]:
         for run in pressure.group_shortages(own, field):
             began_s, ended_s = run[0].began_s, run[-1].at_s

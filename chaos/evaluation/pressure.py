@@ -17,6 +17,11 @@ SHORTAGES = {
 }
 
 
+def is_target_local(samples: Sequence[Pressure]) -> bool:
+    """Whether a machine of the target runs on the kernel of the computer that measures."""
+    return any(sample.machine and sample.is_local for sample in samples)
+
+
 def group_by_machine(samples: Sequence[Pressure], began_s: float, ended_s: float) -> dict[str, list[Pressure]]:
     """The samples of this time; those of this computer have the empty name."""
     groups = defaultdict(list)

@@ -21,7 +21,7 @@ from chaos.evaluation.split import describe_splits
 from chaos.evaluation.timeline import MACHINES_MAX, render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds
 from chaos.record.help import read_help
-from chaos.record.history import LOGS, PREDICTION, History, StateChange
+from chaos.record.history import FIRST_ATTEMPT, LOGS, PREDICTION, History, StateChange
 from chaos.record.rates import RATES
 from chaos.record.scenario import read_scenario
 from common.digests import FILES, list_digests
@@ -29,6 +29,7 @@ from common.formats import FORMAT
 from common.verdict import Verdict
 
 VERDICT, PICTURE, PAGE = "verdict.json", "timeline.svg", "report.html"
+WHOLE_DRILL = "drill"
 UNMEASURED_MAX = 3  # lines in the terminal; the page has all
 COLUMNS = 78  # pytest indents these lines by two
 
@@ -65,7 +66,9 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
         "unmeasured": [doubt.describe(history) for doubt in result.unmeasured],
         "intervals_s": dict(header.intervals_s),
         "splits": describe_splits(history, result.faults),
-        "rates": _read_rates(history),
+        "rates": _read_state(history, RATES),
+        "first_attempt": _read_state(history, FIRST_ATTEMPT),
+        "broken": _list_broken(result),
         "help": read_help(history),
         "visitors": {"sentence": visitors.sentence, **asdict(visitors)},
         **({"predicted": predicted.to_record()} if (predicted := _read_prediction(history)) else {}),
@@ -136,6 +139,16 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
         },
         "waits": [asdict(wait) for wait in result.waits],
     }
+
+
+def _list_broken(result: DrillResult) -> list[str]:
+    """The services that have broken a rule of their own, and WHOLE_DRILL for any other broken rule."""
+    own = [one for one in result.services if one.finding not in result.drill_findings]
+    findings = [(one.name, one.finding) for one in own if not one.name.startswith(WATCHED)]
+    waits = (wait.judge(wait.allowed_s) for wait in result.waits if wait.allowed_s is not None)
+    writes = (summary.finding for summary in result.writes)
+    findings += [(WHOLE_DRILL, finding) for finding in (*result.drill_findings, *waits, *writes)]
+    return list(dict.fromkeys(name for name, finding in findings if finding.verdict is Verdict.REFUTED))
 
 
 def _read_prediction(history: History) -> PredictedLoss | None:
@@ -258,14 +271,15 @@ def _format_loss(lost_s: float, allowed_s: float | None) -> str:
 def _list_notes(history: History, result: DrillResult) -> Iterator[str]:
     yield from (f"Not measured: {doubt.describe(history)}" for doubt in result.unmeasured[:UNMEASURED_MAX])
     yield from (f"Split: {text}" for text in describe_splits(history, result.faults))
-    if rates := _read_rates(history):
+    if rates := _read_state(history, RATES):
         yield f"Rates: {rates}"
+    if doubt := _read_state(history, FIRST_ATTEMPT):
+        yield f"First attempt: inconclusive: {doubt}"
     yield from (f"Help: {text}" for text in read_help(history))
 
 
-def _read_rates(history: History) -> str:
-    """Why the drill chose its rates; empty if they are those of the file."""
-    return next((change.state for change in history.select(StateChange) if change.subject == RATES), "")
+def _read_state(history: History, subject: str) -> str:
+    return next((change.state for change in history.select(StateChange) if change.subject == subject), "")
 
 
 def _describe_waits(result: DrillResult) -> Iterator[str]:

@@ -33,6 +33,7 @@ UPDATE = "update"  # the type of the writes that overwrite one post; their names
 ORDER = "order"  # the type of the writes of shoppers
 SCARCE, SCARCE_STOCK = "scarce-", 2  # starts the names of orders for a product of which the shop has so many
 FILE = "history.jsonl"  # written by the drill; the recording processes write files next to it
+FIRST_ATTEMPT = "first-attempt"  # of a repeated drill: the subject of its reason, and the subfolder with its record
 LOGS = "logs.txt"  # what the target logged while a rule was broken
 Kind = TypeVar("Kind")
 # The id of a probed service, such as `vip`; `certificate.names` has its readable name. Older records call it `layer`.

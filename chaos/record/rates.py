@@ -42,11 +42,14 @@ class Rates:
         return cls(probes, COARSE_INTERVAL_S if slows_editors else 0.0, reason)
 
 
-def choose_rates(session: Session) -> Rates:
+def choose_rates(session: Session, *, lowest: bool = False) -> Rates:
     """Those of the file, unless it names none and the target shares this computer's processors."""
     chaos = session.environment.chaos
     if "probes_per_second" in chaos.model_fields_set or not _shares_kernel(session):
         return Rates(chaos.probes_per_second)
+    if lowest:
+        probes = min(PROBES_BY_RESERVE.values())
+        return Rates(probes, COARSE_INTERVAL_S, f"{probes} probes a second, and slower editors: the drill is repeated")
     return Rates.within(measure_reserve(), has_shop=session.environment.wordpress.test_shop)
 
 

@@ -45,7 +45,7 @@ def _walk(folder: Path, seen: set[Path]) -> Iterator[Run]:
         run, has_own_folders = _read(folder)
         entries = [] if has_own_folders else sorted(folder.iterdir(), key=lambda one: (one.is_symlink(), one))
         lost = [one for one in entries if one.is_symlink() and not one.exists()]
-        inner = [one for one in entries if one.is_dir()]
+        inner = [one for one in entries if one.is_dir() and not (run and one.name == history.FIRST_ATTEMPT)]
         empty = [one for one in inner if not any(one.iterdir())]
     runs = [found for one in inner for found in _walk(one, seen)]
     yield from ([run] if run else []) + runs

@@ -518,7 +518,7 @@ def look_during_outage(caches: Caches, drills: DrillRunner, request: pytest.Fixt
     drills.run_for(request, DRILLS["database-off"], look)
     if not views:
         raise NotTested("the drill database-off ran before this scenario, so nothing was read during its fault")
-    return views[0]
+    return views[-1]
 
 
 @then("each cache has served the cached front page")

@@ -10,7 +10,7 @@ import pytest
 
 from certificate.output.page import render_certificate
 from certificate.output.terminal import write_outcome
-from certificate.record import TOO_SLOW, MachineRecord, Record
+from certificate.record import TOO_SLOW, MachineRecord, Notice, Record
 from certificate.worst_loss import describe_lost_writes
 from certificate.writes import summarize_writes
 from chaos.evaluation.report import build_verdict, format_result
@@ -127,3 +127,26 @@ def test_page_states_the_resolution_of_the_measurement(tmp_path):
     show(tmp_path, run_drill("lab", "worker-power", services=(*PAGES, "write/post")))
     page = (tmp_path / "certificate.html").read_text()
     assert "<b>1 s</b>: pages, public; pages, LAN</li><li><b>1.5 s</b>: posts by editors" in page
+
+
+def test_first_screen_has_six_rows_and_the_page_loses_none(tmp_path):
+    record = show(tmp_path, run_drill("lab", "worker-power", Loss(SITE, 0.2, 100), services=(*PAGES, *EDITORS)))[2]
+    warnings = [Notice(subject=str(number), text=f"disk {number} fills up") for number in range(8)]
+    details = {"page_cache": "Two caches.", "nas": "One NAS.", "shared_parts": ("One switch.",), "warnings": warnings}
+    page = render_certificate(record.model_copy(update=details), tmp_path)
+    head, _, rest = page.partition("</dl>")
+    labels = re.findall("<dt>(.*?)</dt>", head)
+    assert (len(labels), labels[0], labels[-2:]) == (6, "Broken", ["Takes WordPress down", "Not tested"])
+    assert f'<a href="#more">{rest.count("fills up")} more below: warning</a>' in head
+    assert all(page.count(text) == 1 for text in ("Two caches.", "One NAS.", "One switch.", "Disk 7 fills up"))
+
+
+def test_drill_without_a_fault_has_its_name(tmp_path):
+    drill = run_drill("lab", "worker-power", edit=lambda events: [one for one in events if one["kind"] != "fault"])
+    assert "worker-power no fault was injected" in show(tmp_path, drill)[0]
+
+
+def test_page_lists_both_attempts_of_a_repeated_drill(tmp_path):
+    first = {"kind": "seen", "subject": "first-attempt", "state": "the probes were late", "at_s": 0}
+    page = show(tmp_path, run_drill("lab", "worker-power", edit=lambda events: [*events, first]))[0]
+    assert "Repeated worker-power : the first attempt was inconclusive: the probes were late. The second" in page

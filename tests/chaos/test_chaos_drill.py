@@ -252,7 +252,7 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     monkeypatch.setattr(runner, "DrillData", DrillData)
     monkeypatch.setattr(runner, "start_recorder", start_fake_recorder)
     monkeypatch.setattr(runner, "delete_leftovers", do_nothing)
-    monkeypatch.setattr(runner, "choose_rates", lambda _: Rates.within(0.5))
+    monkeypatch.setattr(runner, "choose_rates", lambda _, lowest: Rates.within(0.5 if lowest else 2))
     monkeypatch.setattr(runner, "plan_probes", lambda *_: probe_plan)
     write_plan.with_route = write_plan.model_copy = lambda *_, **__: write_plan
     monkeypatch.setattr(runner, "plan_writes", lambda *_: write_plan)

@@ -579,3 +579,47 @@ def test_api_needs_only_control_plane_nodes(drill, loss, word):
     judged = judge(only(built("ha", drill).changed(recovery_s=60), *API, "vip"), loss)
     assert judged.word == word, judged.text
     assert ("Kubernetes API" in judged.text) == (word == "failed")
+
+
+@pytest.mark.parametrize(("share", "word"), [((1, 1), "failed"), ((1, 3), "passed")])
+def test_loss_of_one_replica_excuses_only_its_share_of_writes(share, word):
+    judged = judge(only(built("lab", "worker-power"), "vip", *EDITORS), Loss(EDITORS, 0.2, 45, share))
+    assert judged.word == word, judged.text
+    assert ("33 % of the replicas were lost" in judged.text) == (word == "failed")
+
+
+@pytest.mark.parametrize(
+    ("crashes_s", "recovery_s", "word"),
+    [
+        pytest.param(range(66, 130, 12), 122, "inconclusive", id="the record ends in a pause"),
+        pytest.param(range(66, 130, 12), 150, "passed", id="the crashes have ended"),
+        pytest.param([90, 125], 122, "passed", id="two are no pattern"),
+        pytest.param(range(75, 130, 25), 150, "inconclusive", id="longer pauses need a longer wait"),
+    ],
+)
+def test_site_that_keeps_crashing_has_not_recovered(crashes_s, recovery_s, word):
+    plan = only(built("lab", "everything-off").changed(recovery_s=recovery_s), *SITE)
+    judged = judge(plan, Loss(SITE, 0.2, 55), *(Loss(SITE, after_s, 3) for after_s in crashes_s))
+    assert judged.word == word, judged.text
+    assert ("failed anew" in judged.text) == (word != "passed")
+
+
+def test_crash_of_a_healthy_target_fails_the_drill():
+    def become_healthy_early(events):
+        return [one | {"at_s": one["at_s"] - 40} if one.get("name") == "afterwards" else one for one in events]
+
+    plan = replace(only(built("lab", "everything-off").changed(recovery_s=124), *SITE), edit=become_healthy_early)
+    judged = judge(plan, Loss(SITE, 0.2, 55), *(Loss(SITE, after_s, 3) for after_s in range(66, 130, 12)))
+    assert judged.word == "failed", judged.text
+    assert "failed anew 6 times after the repair, also when the target was healthy again" in judged.text
+
+
+def test_drill_waits_for_twice_the_pause_between_relapses():
+    def create_result(at_s):
+        error = "refused" if at_s < 40 and at_s % 12 < 3 else ""
+        return ProbeResult(service="vip", intended_s=at_s, started_s=at_s, ended_s=at_s, error=error)
+
+    def is_waited_for(now_s):
+        return bool(list_unrecovered(map(create_result, range(now_s)), ["vip"], now_s - 6, repaired_s=5))
+
+    assert [is_waited_for(now_s) for now_s in (47, 63, 65)] == [True, True, False]
