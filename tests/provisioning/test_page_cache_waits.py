@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from certificate.tolerances import RESPONSE_MAX_S
+from certificate.tolerances import RESPONSE_MAX_S, STORED_PAGE_MAX_S
 from common.page_cache import GRACE_S, LIFETIME_S
 from provisioning.page_cache.crawler import OUTSIDE_ADDRESS
 from tests.support.cached_site import MIB, Page, run_sites
@@ -71,6 +71,16 @@ def test_readers_see_a_change_although_a_slow_firewall_has_blocked_the_neutral_a
 
     old_site.wordpress = wordpress
     assert (old_site.crowd(20), len(old_site.requests)) == ({"new"}, 21)
+
+
+def test_wait_at_the_gate_and_wait_for_wordpress_share_one_deadline(old_site):
+    def wordpress(request):
+        time.sleep(1.3 if request.headers["X-Forwarded-For"] == OUTSIDE_ADDRESS else 9)
+        return Page("no database", 503)
+
+    old_site.wordpress, began_s = wordpress, time.monotonic()
+    assert old_site.get().text == "public"
+    assert time.monotonic() - began_s < STORED_PAGE_MAX_S
 
 
 def test_guest_of_a_slow_site_gets_their_own_page(site):
