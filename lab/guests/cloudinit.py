@@ -26,7 +26,7 @@ if sys.argv[1] == "final":
     locks = [open(f"/var/lib/{name}", "w") for name in ("dpkg/lock-frontend", "dpkg/lock", "apt/lists/lock")]
     for lock in locks:
         fcntl.lockf(lock, fcntl.LOCK_EX)
-    time.sleep(float(new.read_text()))
+    time.sleep(float(new.read_text() or 0))  # a power cut may have emptied it
     new.unlink()
 else:
     while new.exists() and "--wait" in sys.argv:
