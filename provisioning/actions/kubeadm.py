@@ -157,20 +157,30 @@ class Progress(StrEnum):
     FINISHED = "finished"
 
 
-def kubeadm_script(command: str) -> str:
-    """The script that runs `kubeadm COMMAND` on a machine, with its configuration from standard input.
+# If an earlier build was killed, its kubeadm may still run: this script waits for it. It exits on a finished node.
+RESET = f"""
+    exec 9>/run/haproof-kubeadm
+    flock --wait {KUBEADM_TIMEOUT_S // 2} 9 || {{ echo "another kubeadm is still running here" >&2; exit 75; }}
+    if [ -e {MARKER} ]; then
+        kubeadm reset --force --cri-socket {CRI_SOCKET} 9>&- && rm -rf /etc/cni/net.d/*
+    elif [ -e {NODE} ]; then
+        exit 0
+    fi
+"""
+# The controller manager does the same, but only after its grace period, which begins anew when it starts.
+MARK_NOT_READY = """
+    export KUBECONFIG=/etc/kubernetes/admin.conf
+    kubectl get node NAME --ignore-not-found -o name | xargs -r kubectl patch --subresource status \\
+        -p '{"status": {"conditions": [{"type": "Ready", "status": "Unknown", "reason": "NodeStatusUnknown"}]}}'
+"""
 
-    If an earlier build was killed, its kubeadm may still run there: the script waits for it and keeps its result.
+
+def kubeadm_script(command: str) -> str:
+    """The script that runs `kubeadm COMMAND` on a machine that is no node, with its configuration from standard input.
+
     The marker is on disk before kubeadm's first file, and stays until its last one is.
     """
-    return f"""
-        exec 9>/run/haproof-kubeadm
-        flock --wait {KUBEADM_TIMEOUT_S // 2} 9 || {{ echo "another kubeadm is still running here" >&2; exit 75; }}
-        if [ -e {MARKER} ]; then
-            kubeadm reset --force --cri-socket {CRI_SOCKET} 9>&- && rm -rf /etc/cni/net.d/*
-        elif [ -e {NODE} ]; then
-            exit 0
-        fi
+    return f"""{RESET}
         mkdir -p $(dirname {MARKER}) && touch {MARKER} && {SYNC}
         kubeadm {command} --config /dev/stdin 9>&- && {SYNC} && rm {MARKER}
     """
@@ -328,4 +338,9 @@ class NodesJoined:
         return JoinSecrets(token, f"sha256:{match[0]}", key)
 
     def _join(self, machine: Machine, given: JoinSecrets) -> None:
-        self.kubeadm.run(machine, "join", [join_document(self.kubeadm.environment, machine, given)])
+        """An interrupted join or a lost machine may have left a Node, and kubeadm refuses to replace a Ready one."""
+        kubeadm = self.kubeadm
+        kubeadm.shell.check(machine, RESET, timeout_s=KUBEADM_TIMEOUT_S)
+        if kubeadm.progress(machine) is not Progress.FINISHED:
+            kubeadm.shell.check(kubeadm.first, MARK_NOT_READY.replace("NAME", machine.name))
+            kubeadm.run(machine, "join", [join_document(kubeadm.environment, machine, given)])

@@ -16,7 +16,7 @@ import pytest
 
 from common.poll import poll
 from environments.roles import Role
-from lab.daemon.lock import find_running_daemon
+from lab.daemon.cgroup import Cgroup
 from lab.paths import Paths
 from provisioning.actions.kubeadm import MARKER
 from provisioning.actions.machines import in_parallel
@@ -33,6 +33,7 @@ ETCD = "/etc/kubernetes/manifests/etcd.yaml"
 LAYERS = "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs/snapshots/*/fs"
 # kubelet creates the folder of a container's logs right after the pull.
 SITE_LOGS = "/var/log/pods/*_wordpress-*/*"
+ROOTS = {}  # by machine: the root folder of its systemd
 HOST_KEY = "/etc/ssh/ssh_host_ed25519_key"
 # The script of version 2 writes a file that nothing syncs, as those of real packages do.
 GENERATED = "/etc/outdated.generated"
@@ -44,12 +45,14 @@ SLOW_UPDATE = OFFER_UPDATE.replace(
 
 
 def find_files(machine, pattern):
-    """Looks at a running machine's disk from outside, which syncs nothing."""
-    paths = Paths.default()
-    root = Path(f"/proc/{find_running_daemon(paths).pid}/root{paths.guest_roots}/{machine.vmid}")
+    """Looks at a running machine's disks from outside, which syncs nothing."""
     try:
-        return list(root.glob(pattern.lstrip("/")))
-    except OSError:
+        if not (machine.name in ROOTS and ROOTS[machine.name].exists()):
+            cgroup = Cgroup(Paths.default().run.name).child(str(machine.vmid))
+            members = (Path(f"/proc/{pid}") for pid in cgroup.members())
+            ROOTS[machine.name] = next(one / "root" for one in members if (one / "comm").read_text() == "systemd\n")
+        return list(ROOTS[machine.name].glob(pattern.lstrip("/")))
+    except (OSError, StopIteration):
         return []
 
 
