@@ -30,11 +30,9 @@ FILE = "certificate.json"
 # In the reasons of `chaos.evaluation.doubt`.
 OVERLOAD = re.compile(
     r"(?:wait|steal) \d+ % on this computer|the probes were sent late|took CPU time from this computer"
+    r"|the cores were full"
 )
-TOO_SLOW = (
-    "This computer was too slow to measure the target. Repeat the run while it is idle, on a faster one, or with a "
-    "lower chaos.probes_per_second."
-)
+TOO_SLOW = "This computer was too slow to measure the target. Repeat the run while it is idle, or on a faster one."
 
 
 class CertificateUnreadable(CommandError):

@@ -277,9 +277,7 @@ class DrillEngine(ABC, Generic[Data]):
         budgets = self.drill.budgets(context) if self.drill.rounds else {}
         write_plan = self._plan_writes(drill_data, budgets.get("write/upload", NO_OUTAGE).total_s, rounds)
         writers = write_plan.writers if write_plan else ()
-        intervals_s = {probe.service: probe.interval_s for probe in probe_plan.probes} | {
-            f"write/{writer.kind}": writer.interval_s for writer in writers
-        }
+        intervals_s = probe_plan.intervals_s | {f"write/{writer.kind}": writer.interval_s for writer in writers}
         promised_s = self._read_promised_limits(intervals_s)
         event_writer = EventWriter.into(self.folder / FILE)
         event_writer.record(

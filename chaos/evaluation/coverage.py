@@ -40,15 +40,19 @@ def list_gaps(
     interval_s = history.header.intervals_s[service]
     began_s = faults[0].inject_began_s if faults else history.ended_s
     until_s = verification[0] if verification else history.ended_s
-    long_s = PROBE_GAP_S + PROBE_GAP_INTERVALS * interval_s
-    gap_max_s = long_s if service.startswith(OVER_SSH) else 1.5 * interval_s
     waits = service.startswith(ONE_AT_A_TIME)
     free_s = pending_until_s = began_s
     for probe in probes:
+        interval_s = probe.interval_s or interval_s
+        gap_max_s = _compute_long_gap_s(interval_s) if service.startswith(OVER_SSH) else 1.5 * interval_s
         if probe.intended_s - free_s > gap_max_s and free_s < until_s - STOPPING_S:
             yield free_s, probe.intended_s
         skipped = waits and probe.ended_s - probe.intended_s > interval_s
         free_s = max(began_s, probe.ended_s if skipped else probe.intended_s)
         pending_until_s = max(pending_until_s, probe.ended_s)
-    if until_s - pending_until_s > long_s:
+    if until_s - pending_until_s > _compute_long_gap_s(interval_s):
         yield free_s, until_s  # probes were due while the last ones were pending, too
+
+
+def _compute_long_gap_s(interval_s: float) -> float:
+    return PROBE_GAP_S + PROBE_GAP_INTERVALS * interval_s

@@ -21,6 +21,7 @@ from chaos.record.history import (
     CPU_TIME,
     CPU_TIME_TAKEN,
     FROM_A_CDN,
+    WITHHELD,
     Aborted,
     History,
     Pressure,
@@ -141,7 +142,10 @@ class Readings:
         return merge(self._unsent.values(), 2 * self._interval_s)
 
     def as_seen(self) -> list[ProbeResult]:
-        """For the figures of a result: a request that was not sent in time has failed only if the target failed it."""
+        """For the figures of a result: a request that was not sent in time has failed only if the target failed it.
+
+        A withheld request has failed, like those before it.
+        """
         return self._serve({n for n in self._unsent if self._probes[n].ok or _explain_own_error(self._probes[n])})
 
     def as_failed(self) -> list[ProbeResult]:
@@ -161,6 +165,8 @@ class Readings:
         return self._serve({*disturbed, *self._unsent})
 
     def _explain_delay(self, probe: ProbeResult) -> str:
+        if probe.error == WITHHELD:
+            return "requests to a service that hung were withheld, as the cores were full"
         is_late = probe.started_s - probe.intended_s > self._interval_s
         return (
             stall.why if is_late and (stall := find_covering(self._stalls, probe.intended_s, probe.started_s)) else ""
@@ -174,14 +180,17 @@ class Readings:
                 probes.append(probe)
                 continue
             until_s = probe.ended_s if probe.service.startswith(ONE_AT_A_TIME) else probe.intended_s
-            probes += self._create_served(probe.intended_s, until_s, probe.cache)
+            probes += self._create_served(probe.intended_s, until_s, probe.cache, probe.interval_s)
         return sorted(probes, key=lambda probe: probe.intended_s)
 
-    def _create_served(self, began_s: float, ended_s: float, cache: str = "") -> Iterator[ProbeResult]:
-        for number in range(math.floor((ended_s - began_s) / self._interval_s) + 1):
-            at_s = began_s + number * self._interval_s
+    def _create_served(
+        self, began_s: float, ended_s: float, cache: str = "", interval_s: float = 0.0
+    ) -> Iterator[ProbeResult]:
+        service, step_s = self._probes[0].service, interval_s or self._interval_s
+        for number in range(math.floor((ended_s - began_s) / step_s) + 1):
+            at_s = began_s + number * step_s
             yield ProbeResult(
-                service=self._probes[0].service, intended_s=at_s, started_s=at_s, ended_s=at_s, cache=cache
+                service=service, intended_s=at_s, started_s=at_s, ended_s=at_s, cache=cache, interval_s=interval_s
             )
 
 

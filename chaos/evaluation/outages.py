@@ -11,7 +11,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from itertools import zip_longest
 
 from certificate.names import name_service
 from chaos.record.history import NOT_MOUNTED, Aborted, Event, History, ProbeResult, WriteResult
@@ -40,6 +40,11 @@ class Baseline:
     def gap_max_s(self) -> float:
         """The longest time without a completion that is no outage."""
         return 2 * self.interval_s + self.latency_max_s - self.latency_median_s
+
+    def fit(self, *probes: ProbeResult) -> "Baseline":
+        """The baseline with the longest interval that these probes had."""
+        interval_s = max((probe.interval_s for probe in probes), default=0.0) or self.interval_s
+        return self if interval_s == self.interval_s else replace(self, interval_s=interval_s)
 
 
 @dataclass(frozen=True)
@@ -83,7 +88,7 @@ def measure_baseline(
     # A writer waits for each response, so it is no faster than the responses.
     baseline = Baseline(
         max(interval_s, median_s) if _waits_for_responses(service) else interval_s, median_s, max(latencies)
-    )
+    ).fit(*within)
     if len(within) < 0.5 * (ended_s - began_s) / baseline.interval_s or len(within) < 2:
         raise NothingMeasured(f"{name_service(service)}: too few probes before the first fault ({len(within)})")
     down_s = ended_s - max(probe.ended_s for probe in within)
@@ -100,7 +105,7 @@ def find_outages(service: str, probes: Iterable[ProbeResult], baseline: Baseline
     """
     ordered_probes = sorted(probes, key=lambda probe: probe.intended_s)
     gaps = list(_find_full_outages(service, ordered_probes, baseline, until_s))
-    outages = [gap for gap in gaps if gap.length_s(until_s) >= CONSECUTIVE_FAILURES * baseline.interval_s]
+    outages = [gap for gap in gaps if gap.length_s(until_s) >= CONSECUTIVE_FAILURES * gap.error_s]
     short_gaps = [gap for gap in gaps if gap not in outages]
     failed = [
         probe
@@ -110,7 +115,7 @@ def find_outages(service: str, probes: Iterable[ProbeResult], baseline: Baseline
     for episode in group_failures(failed, FAILURE_GAP_S):
         matching_gap = next((gap for gap in short_gaps if _contains_failures(gap, episode, baseline)), None)
         if matching_gap is None:
-            outages.append(_build_partial_outage(service, ordered_probes, episode, baseline))
+            outages.append(_build_partial_outage(service, ordered_probes, episode, baseline.fit(*episode)))
         elif matching_gap not in outages:  # with long timeouts, one gap may contain several episodes
             outages.append(matching_gap)
     # Gaps without failures: all responses came, but late.
@@ -119,19 +124,21 @@ def find_outages(service: str, probes: Iterable[ProbeResult], baseline: Baseline
 
 
 def _find_full_outages(
-    service: str, probes: Sequence[ProbeResult], baseline: Baseline, until_s: float
+    service: str, probes: Sequence[ProbeResult], usual: Baseline, until_s: float
 ) -> Iterable[Outage]:
-    completions = sorted(probe.ended_s for probe in probes if probe.ok)
+    served = sorted((probe for probe in probes if probe.ok), key=lambda probe: probe.ended_s)
     sent_s = [probe.intended_s for probe in probes]
-    # The last value stands for a completion after the record, so that an outage that never ends is a gap as well.
-    for before_s, after_s in pairwise([*completions, until_s + baseline.gap_max_s]):
+    for before, after in zip_longest(served, served[1:]):
+        baseline = usual.fit(before, after or probes[-1])
+        # A completion after the record follows the last one, so that an outage that never ends is a gap as well.
+        before_s, after_s = before.ended_s, after.ended_s if after else until_s + baseline.gap_max_s
         if after_s - before_s <= baseline.gap_max_s or (after_s > until_s and until_s - before_s <= baseline.gap_max_s):
             continue
         # The outage started and ended between two probes; on average, half an interval from each.
         began_s = before_s + baseline.interval_s / 2
         # A late response to one of the last probes ends an outage, too.
         last_s = max(began_s, after_s - baseline.interval_s / 2 - baseline.latency_median_s)
-        ended_s = None if after_s > completions[-1] else last_s
+        ended_s = None if after_s > served[-1].ended_s else last_s
         gap = Outage(service, began_s, ended_s, baseline.interval_s, total=True, requests=0, failed=0, errors=())
         slack_s = baseline.interval_s + baseline.latency_max_s
         near = probes[bisect_left(sent_s, before_s - slack_s) : bisect_right(sent_s, after_s + 2 * slack_s)]

@@ -17,12 +17,12 @@ from certificate.prediction import PredictedLoss
 from certificate.waits import SHOPPERS, describe_waits
 from chaos.evaluation.drill import DrillResult, ServiceResult, evaluate_record, get_response_max_s, is_delay_only
 from chaos.evaluation.outages import Outage
+from chaos.evaluation.resolution import describe_rates, measure_resolution_s
 from chaos.evaluation.split import describe_splits
 from chaos.evaluation.timeline import MACHINES_MAX, render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds
 from chaos.record.help import read_help
 from chaos.record.history import FIRST_ATTEMPT, LOGS, PREDICTION, History, StateChange
-from chaos.record.rates import RATES
 from chaos.record.scenario import read_scenario
 from common.digests import FILES, list_digests
 from common.formats import FORMAT
@@ -64,9 +64,9 @@ def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
         "reason": result.finding.reason,
         "cause": result.cause,
         "unmeasured": [doubt.describe(history) for doubt in result.unmeasured],
-        "intervals_s": dict(header.intervals_s),
+        "intervals_s": measure_resolution_s(history),
         "splits": describe_splits(history, result.faults),
-        "rates": _read_state(history, RATES),
+        "rates": describe_rates(history),
         "first_attempt": _read_state(history, FIRST_ATTEMPT),
         "broken": _list_broken(result),
         "help": read_help(history),
@@ -271,7 +271,7 @@ def _format_loss(lost_s: float, allowed_s: float | None) -> str:
 def _list_notes(history: History, result: DrillResult) -> Iterator[str]:
     yield from (f"Not measured: {doubt.describe(history)}" for doubt in result.unmeasured[:UNMEASURED_MAX])
     yield from (f"Split: {text}" for text in describe_splits(history, result.faults))
-    if rates := _read_state(history, RATES):
+    if rates := describe_rates(history):
         yield f"Rates: {rates}"
     if doubt := _read_state(history, FIRST_ATTEMPT):
         yield f"First attempt: inconclusive: {doubt}"

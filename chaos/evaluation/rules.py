@@ -7,8 +7,8 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import accumulate
-from statistics import median
+from itertools import accumulate, compress
+from statistics import fmean, median
 
 from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
 from chaos.evaluation.injected import InjectedFault
@@ -64,6 +64,10 @@ class ServiceRound:
             and probe.intended_s <= outage.end_s(self.until_s) + outage.error_s
             for outage in self.outages
         )
+
+    def get_interval_s(self, probe: ProbeResult) -> float:
+        """The time between two requests when this one was sent."""
+        return probe.interval_s or self.interval_s
 
     def list_sent(self, since_s: float, before_s: float) -> list[ProbeResult]:
         """The requests of this time."""
@@ -145,7 +149,9 @@ def later_requests_are_served(service: ServiceRound) -> Iterable[str]:
     if not limit.pending_s:
         return
     within_s = limit.seconds - limit.pending_s
-    late = service.list_sent(service.last_fault_s + within_s + service.interval_s, service.heal_s)
+    since_s = service.last_fault_s + within_s
+    sent = service.list_sent(since_s, service.heal_s)
+    late = [probe for probe in sent if probe.intended_s >= since_s + service.get_interval_s(probe)]
     if unserved := [probe for probe in late if service.is_unserved(probe)]:
         after_s = unserved[-1].intended_s - service.last_fault_s
         yield f"a request sent {after_s:.1f} s after the fault was not served, {within_s:.1f} s allowed"
@@ -205,9 +211,13 @@ def only_lost_replicas_fail(service: ServiceRound) -> Iterable[str]:
     """In no stretch of requests do more fail than the lost replicas explain."""
     if (share := service.limit.failing_share) is None:
         return
-    exempt = service.limit.share_exempt_s / service.interval_s
     for phase in ((service.faults[0].inject_began_s, service.heal_s), (service.heal_s, service.next_s)):
-        totals = [0, *accumulate(map(service.is_unserved, service.list_sent(*phase)))]
+        sent = service.list_sent(*phase)
+        unserved = list(map(service.is_unserved, sent))
+        if not any(unserved):
+            continue
+        exempt = service.limit.share_exempt_s / fmean(map(service.get_interval_s, compress(sent, unserved)))
+        totals = [0, *accumulate(unserved)]
         for size in _list_window_sizes(len(totals) - 1):
             failed = max(after - before for before, after in zip(totals, totals[size:], strict=False))
             count = max(0.0, size - exempt)

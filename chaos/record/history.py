@@ -28,6 +28,7 @@ OF_MACHINE, ANSWERS, SILENT = "machine/", "answers", "silent"  # prefix of a sub
 DROPPED = "dropped/"  # and the label of a fault; the state is the number of its packets, recorded after its repair
 OWNERS = "owners/"  # and an address that moves; the state names the machines that answer for it
 FROM_A_CDN = "a cache in front of the site answered"  # part of a probe's error
+WITHHELD = "Withheld: the service hangs, and the cores are full"  # error of a probe that was not sent
 NOT_MOUNTED = "the volume is not mounted here"  # error of the file probes on a node without a replica
 UPDATE = "update"  # the type of the writes that overwrite one post; their names are their numbers
 ORDER = "order"  # the type of the writes of shoppers
@@ -64,7 +65,7 @@ class DrillHeader(Event, Versioned):
     began: datetime = Field(default_factory=lambda: datetime.now(UTC))
     at_s: float
     loss_window_s: Annotated[float, Field(ge=0, description="only in old records: `evaluation.checkpoint`")] = 0.0
-    intervals_s: Annotated[Mapping[str, float], Field(description="between two probes or writes, by service")]
+    intervals_s: Annotated[Mapping[str, float], Field(description="between two probes or writes at first, by service")]
     roles: Annotated[Mapping[str, str], Field(description="of the target's machines, by name")] = {}
 
 
@@ -72,7 +73,7 @@ class ProbeResult(Event):
     """The result of one probe. Latency counts from `intended_s`, so that a late probe hides nothing.
 
     Of an HTTP response, it has the `status`, and what its headers say: the `cache` and the `replica` that answered, and
-    the age of the page.
+    the age of the page. If the rate can change, `interval_s` is the service's at that time; else it is the header's.
     """
 
     kind: Literal["probe"] = "probe"
@@ -85,6 +86,7 @@ class ProbeResult(Event):
     cache: str = ""
     replica: str = ""
     age_s: int = 0
+    interval_s: float = 0.0
 
     @property
     def ok(self) -> bool:
@@ -199,6 +201,15 @@ class Pressure(Event):
     speed_percent: int | None = None
 
 
+class RateChange(Event):
+    """From `at_s` on, the site gets so many probes a second, because this computer had so many idle cores."""
+
+    kind: Literal["rate"] = "rate"
+    per_second: float
+    idle_cores: float
+    at_s: float
+
+
 class Phase(Event):
     """A phase of the drill starts."""
 
@@ -278,6 +289,7 @@ Line = Annotated[
     | FaultEvent
     | StateChange
     | Pressure
+    | RateChange
     | Phase
     | TimeLimit
     | Aborted,
@@ -367,9 +379,8 @@ class History:
     @cached_property
     def ended_s(self) -> float:
         """The time of the last event; cached, as a record has tens of thousands of them."""
-        times_s: list[float] = [
-            values[name] for values in map(vars, self.events) for name in ("at_s", "ended_s") if name in values
-        ]
+        happened = (vars(event) for event in self.events if type(event) is not RateChange)  # announced ahead
+        times_s: list[float] = [values[name] for values in happened for name in ("at_s", "ended_s") if name in values]
         return max(times_s)
 
 

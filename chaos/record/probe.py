@@ -1,4 +1,4 @@
-"""Probes the services of a target, each at a constant rate, however slow the responses are (open model).
+"""Probes the services of a target, each on a schedule, however slow the responses are (open model).
 
 Runs as a process of its own, `python -m chaos.record.probe FILE`, so that the drill's work delays no probe. The plan
 comes through standard input, as it contains passwords. The end of that input, or SIGTERM, stops it.
@@ -6,6 +6,7 @@ comes through standard input, as it contains passwords. The end of that input, o
 
 import errno
 import http.client
+import math
 import os
 import secrets
 import select
@@ -29,7 +30,8 @@ import pymysql
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
 from chaos.record.browser import FILE_WITHIN_S, Visit, find_version, plan_visit
-from chaos.record.history import FROM_A_CDN, EventWriter, ProbeResult
+from chaos.record.history import FROM_A_CDN, WITHHELD, Event, EventWriter, ProbeResult
+from chaos.record.pace import Pace, PacePlan, Throttle
 from chaos.record.recorder import run_recorder
 from chaos.record.sql import SiteDatabase
 from common.cdn import explain_stored
@@ -555,6 +557,15 @@ class ProbePlan(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     probes: Annotated[tuple[AnyProbe, ...], Field(min_length=1)]
+    pace: PacePlan | None = None
+
+    @property
+    def intervals_s(self) -> dict[str, float]:
+        """At the start, by service."""
+        pace = self.pace
+        return {
+            one.service: pace.stretch_s(one.interval_s, pace.start) if pace else one.interval_s for one in self.probes
+        }
 
 
 def run_probe(probe: ServiceProbe, intended_s: float) -> ProbeResult:
@@ -578,7 +589,16 @@ def run_probe(probe: ServiceProbe, intended_s: float) -> ProbeResult:
     )
 
 
-def run_probes(plan: ProbePlan, record: Callable[[ProbeResult], None], stop: threading.Event) -> None:
+def run_paced_probe(probe: ServiceProbe, due_s: float, pace: Pace, throttle: Throttle) -> ProbeResult:
+    """Run a probe, or withhold it; the result has the interval of this time."""
+    if throttle.admit(due_s, is_full=pace.is_full):
+        throttle.note(result := run_probe(probe, due_s))
+    else:
+        result = ProbeResult(service=probe.service, intended_s=due_s, started_s=due_s, ended_s=due_s, error=WITHHELD)
+    return result.model_copy(update={"interval_s": pace.get_spacing_s(probe.interval_s, due_s)})
+
+
+def run_probes(plan: ProbePlan, record: Callable[[Event], None], stop: threading.Event) -> None:
     """Run all probes on time until `stop`; returns when the last one has finished.
 
     Probes start evenly spread over their intervals. Raises what `record` raises, and stops: without a record, probes
@@ -588,37 +608,45 @@ def run_probes(plan: ProbePlan, record: Callable[[ProbeResult], None], stop: thr
     A shared pool of threads would take one and a half times the processor time.
     """
     errors: list[Exception] = []
+    pace = Pace(plan.pace) if plan.pace else None
+    throttles = {probe.service: Throttle(probe.timeout_s) for probe in plan.probes}
 
-    def run_and_record(probe: ServiceProbe, intended_s: float) -> None:
+    def record_or_stop(event: Event) -> None:
         try:
-            record(run_probe(probe, intended_s))
+            record(event)
         except Exception as error:  # noqa: BLE001 - raised below, in the main thread
             errors.append(error)
             stop.set()
 
-    def run_on_time(probe: ServiceProbe, due_s: float, stopped: threading.Lock) -> None:
+    def run_on_time(probe: ServiceProbe, number: int, due_s: float, stopped: threading.Lock) -> None:
         prioritize_thread()
         # The main thread holds the lock `stopped` until the end: the cheapest way to wait with a timeout.
         while not stopped.acquire(timeout=max(0.0, due_s - time.monotonic())):
-            run_and_record(probe, due_s)
-            due_s += probe.pending_max * probe.interval_s
-            while probe.pending_max == 1 and due_s < time.monotonic():
-                due_s += probe.interval_s  # skip what was due while the last one was pending
+            if pace is None:
+                record_or_stop(run_probe(probe, due_s))
+            elif pace.is_due(number, probe.interval_s, due_s):
+                record_or_stop(run_paced_probe(probe, due_s, pace, throttles[probe.service]))
+            step = probe.pending_max
+            if step == 1:  # skip what was due while the last one was pending
+                step = max(1, math.ceil((time.monotonic() - due_s) / probe.interval_s))
+            number, due_s = number + step, due_s + step * probe.interval_s
 
+    if pace:
+        threading.Thread(target=pace.follow_load, args=(record_or_stop, stop), daemon=True).start()
     begin_s = time.monotonic() + 0.05
     starts = [
-        (begin_s + (number + at / len(plan.probes)) * probe.interval_s, at)
+        (begin_s + (number + at / len(plan.probes)) * probe.interval_s, at, number)
         for at, probe in enumerate(plan.probes)
         for number in range(probe.pending_max)
     ]
     threads: list[tuple[threading.Thread, threading.Lock]] = []
     try:
-        for due_s, at in sorted(starts):
+        for due_s, at, number in sorted(starts):
             if stop.wait(max(0.0, due_s - time.monotonic())):
                 break
             stopped = threading.Lock()
             stopped.acquire()
-            thread = threading.Thread(target=run_on_time, args=(plan.probes[at], due_s, stopped))
+            thread = threading.Thread(target=run_on_time, args=(plan.probes[at], number, due_s, stopped))
             thread.start()
             threads.append((thread, stopped))
         stop.wait()

@@ -147,10 +147,12 @@ def plan_probes(
         *(_file_and_dns_probes(environment, shell, cluster, untouched[0]) if untouched else ()),
     )
     per_second = (rates or environment.chaos).probes_per_second
-    return ProbePlan(probes=tuple(limit_rate(probe, per_second) for probe in probes))
+    return ProbePlan(
+        probes=tuple(limit_rate(probe, per_second) for probe in probes), pace=rates.pace if rates else None
+    )
 
 
-def limit_rate(probe: AnyProbe, per_second: int) -> AnyProbe:
+def limit_rate(probe: AnyProbe, per_second: float) -> AnyProbe:
     """The probe at a lower rate; pages are requested once a second in any case."""
     slower = probe.interval_s / (INTERVAL_S * per_second)
     return probe.model_copy(update={"interval_s": max(probe.interval_s, min(slower, PAGE_INTERVAL_S))})

@@ -53,7 +53,7 @@ def test_second_attempt_counts_and_names_the_first(run, tmp_path):
     first, second = run(stop, go_on)
     assert (first["verdict"], second["verdict"]) == (Verdict.INCONCLUSIVE, Verdict.PROVEN)
     assert (first["first_attempt"], second["first_attempt"]) == ("", first["reason"])
-    assert (first["rates"][:2], second["rates"][:2]) == ("10", "5 ")
+    assert (first["rates"].split()[0], second["rates"].split()[0]) == ("5", "2.5")
     assert [one.gaps for one in find_runs(tmp_path / "drills")] == [[]]
 
 

@@ -244,6 +244,7 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
             process.wait()
 
     probe_plan = SimpleNamespace(probes=[SimpleNamespace(service="vip", interval_s=INTERVAL_S)])
+    probe_plan.intervals_s = {"vip": INTERVAL_S}
     write_plan = SimpleNamespace(writers=[SimpleNamespace(kind="row", interval_s=INTERVAL_S)])
     monkeypatch.setattr(runner, "TargetState", LiveState)
     monkeypatch.setattr(monitor, "build_commands", lambda _: {})
@@ -252,7 +253,7 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     monkeypatch.setattr(runner, "DrillData", DrillData)
     monkeypatch.setattr(runner, "start_recorder", start_fake_recorder)
     monkeypatch.setattr(runner, "delete_leftovers", do_nothing)
-    monkeypatch.setattr(runner, "choose_rates", lambda _, lowest: Rates.within(0.5 if lowest else 2))
+    monkeypatch.setattr(runner, "choose_rates", lambda _, lowest: Rates.on_shared_computer(2, lowest=lowest))
     monkeypatch.setattr(runner, "plan_probes", lambda *_: probe_plan)
     write_plan.with_route = write_plan.model_copy = lambda *_, **__: write_plan
     monkeypatch.setattr(runner, "plan_writes", lambda *_: write_plan)

@@ -137,8 +137,10 @@ def start_recorder(_, file):
 def plan(environment, probed=(), written=()):
     planned = SimpleNamespace(
         with_route=lambda _: planned,
+        model_copy=lambda update: planned,
         sql_node=environment.with_role(Role.NDB_SQL)[0],
         probes=[SimpleNamespace(service=service, interval_s=INTERVAL_S) for service in probed],
+        intervals_s=dict.fromkeys(probed, INTERVAL_S),
         writers=[SimpleNamespace(kind=kind, interval_s=INTERVAL_S) for kind in written],
     )
     return planned
@@ -164,7 +166,7 @@ def install():
     runner.start_recorder = start_recorder
     runner.DrillData = Mock(return_value=Mock(read=lambda: Recorder.stored))
     runner.delete_leftovers = sys.modules["chaos.record.ledger"].delete_leftovers = Mock()
-    runner.choose_rates = lambda _: runner.Rates(20)
+    runner.choose_rates = lambda _, lowest: runner.Rates(20)
     runner.plan_probes = lambda target, *_: plan(target.session.environment, probed=PROBED)
     runner.plan_writes = lambda environment, *_: plan(environment, written=WRITTEN)
     runner.STEADY_S, runner.AFTERWARDS_S, runner.CHECK_INTERVAL_S = 0.6, 0.3, 0.1
