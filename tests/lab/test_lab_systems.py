@@ -1,19 +1,20 @@
 """The lab on other systems than Debian 12, and in other places than its default ones."""
 
 import os
+import re
 import shutil
 import ssl
 import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import typer
 import urllib3
 
+from common.exits import reporting_errors
 from environments.load import find_environment, read_settings, validate_settings
-from haproof import launcher
 from lab import __main__ as commands
 from lab import installation
 from lab.daemon import certificates, doctor, namespace
@@ -159,12 +160,10 @@ def test_only_paths_into_the_default_folder_are_moved(tmp_path, monkeypatch):
     assert read_settings(tmp_path / "own.toml") == kept
 
 
-def test_missing_extra_names_the_forgotten_option(monkeypatch):
-    monkeypatch.setattr("haproof.commands.app", Mock(side_effect=ModuleNotFoundError(name="pyroute2")))
-    monkeypatch.setattr(os, "environ", dict(os.environ))
-    monkeypatch.setattr(sys, "path", list(sys.path))
-    with pytest.raises(SystemExit, match=r"(?s)lacks pyroute2.*add --env FILE.*haproof\[lab\]"):
-        launcher.main()
+def test_missing_extra_names_the_forgotten_option(capsys):
+    with pytest.raises(typer.Exit), reporting_errors():
+        raise ModuleNotFoundError(name="pyroute2")
+    assert re.search(r"(?s)lacks pyroute2.*add --env FILE.*haproof\[lab\]", capsys.readouterr().err)
 
 
 @pytest.mark.parametrize("error", [None, PermissionError])
