@@ -242,9 +242,9 @@ def test_certificate_names_the_way_of_visitors_and_the_emulated_figure(tmp_path)
     )
     write_report(folder)
     page = render_certificate(record.model_copy(update={"page_cache": describe_page_cache(CACHED)}), tmp_path)
-    first_screen = page.partition("<h2")[0]
-    assert "not through MetalLB. P4 is tested at MetalLB&#39;s own address, 172.31.0.110." in first_screen
-    assert "At worst site down 2.6\N{NO-BREAK SPACE}s through the emulated Cloudflare, without" in first_screen
+    more = page.partition('<h2 id="more">')[2].partition("<h2")[0]
+    assert "not through MetalLB. P4 is tested at MetalLB&#39;s own address, 172.31.0.110." in more
+    assert "At worst site down 2.6\N{NO-BREAK SPACE}s through the emulated Cloudflare, without" in more
 
 
 # Status

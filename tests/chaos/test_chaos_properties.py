@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from certificate.verdict import Outcome
 from chaos.drills import DRILLS
+from chaos.evaluation.rules import WINDOW_MIN
 from chaos.record.history import History, Pressure, ProbeResult, WriteResult
 from common.verdict import Verdict
 from tests.support.drill_records import INTERVALS_S, STEADY_S, Loss, certify, create_record, evaluate, plan
@@ -163,7 +164,8 @@ def list_losses_past(limit, drill):
         yield "pending", [Loss(service, sent_s, margin_s)]
     if limit.takeover and not limit.during_fault_s:
         yield "takeover", [Loss(service, fault_s, hold_s - fault_s + interval_s)]
-    if limit.failing_share is not None and limit.failing_share < 0.5 and limit.share_exempt_s < hold_s - fault_s:
+    shows_share = max(limit.share_exempt_s, WINDOW_MIN * interval_s) < hold_s - fault_s
+    if limit.failing_share is not None and limit.failing_share < 0.5 and shows_share:
         yield "share", [Loss(service, fault_s, min(limit.share_exempt_s + 30 * interval_s, hold_s - fault_s))]
 
 

@@ -153,7 +153,8 @@ def test_drain_is_undone_although_the_site_cannot_be_discovered(served):
     assert (heal(served), is_cordoned(served)) == ((0, "healed: drain of node3\n"), False)
 
 
-def test_journal_is_healed_without_facts_while_the_api_is_down(served, session):
+def test_journal_is_healed_without_facts_while_the_api_is_down(served, session, monkeypatch):
+    monkeypatch.setattr("provisioning.clients.kube_retry.REPEAT_MAX_S", 0.5)
     Journal(session.state.journal_file).add([PendingHeal("power cut", 101)])
     session.hypervisor.stop(101)
     next(session.state.folder.glob("facts-*.json")).write_text("")

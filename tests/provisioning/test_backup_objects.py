@@ -104,8 +104,9 @@ class Site:
 
     def back_up(self, names=NAMES):
         paths = {"account": "/dev/null", "dump": f"{self.folder}{DUMP}", "export": self.folder / "site"}
+        paths["done"] = self.folder / "done"
         values = {"host": "target", "keep": {"daily": 7}, "sql_nodes": [(name, name) for name in names]}
-        script = render("backup.sh.j2", restic="restic", database="wordpress", done="/dev/null", **paths, **values)
+        script = render("backup.sh.j2", restic="restic", database="wordpress", **paths, **values)
         run(script, env=self.variables)
 
     def restic(self, arguments):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import ssl
 import subprocess
 import sys
@@ -146,9 +147,10 @@ class ExistingSite:
         )
 
     def run(self, *arguments: str) -> tuple[int, str]:
+        """The exit code, and the output without the lines of progress that a slow API causes."""
         process = self.start(*arguments)
         output = process.communicate()[0]
-        return process.returncode, output
+        return process.returncode, re.sub(r"(?m)^Waiting for Kubernetes: .*\n", "", output)
 
     def respond(self, request, body):
         url = urlsplit(request.path)

@@ -653,7 +653,9 @@ class Commands:
             "kubeadm token delete": lambda *_: "",
             "kubeadm init": self.create_cluster,
             "kubeadm join": self.join_cluster,
+            "flock --wait": lambda *_: "",  # resets an interrupted kubeadm; here, each one finishes
             "kubeadm reset": self.leave_cluster,
+            "kubectl patch --subresource status": lambda *_: "",
             "true": lambda *_: "",
         }
 
