@@ -22,7 +22,7 @@ from steps.outlook.units import READ_UNITS, Unit, parse_units
 
 CHECK_TIMEOUT_S, TIMEOUT_EXIT_CODE = 30, 124
 LATE = "dry-run-timed-out"
-OWN_DROP_INS = ("10-kubeadm.conf", "20-runtime.conf", "haproof-page-cache.conf")
+OWN_DROP_INS = ("10-kubeadm.conf", "20-runtime.conf", "haproof.conf", "haproof-page-cache.conf")
 NODE_FILES = ("/etc/kubernetes/kubelet.conf", "/var/lib/kubelet/pki/kubelet-client-current.pem")
 ETCD_FILE = "/var/lib/etcd/member/snap/db"
 # Patterns of the files that a role needs after a reboot, and that its running programs no longer look for.

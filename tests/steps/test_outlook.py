@@ -1,5 +1,6 @@
 """Faults that wait: the next start of a service, settings of the database, and the day on which something is full."""
 
+import re
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -145,3 +146,10 @@ def test_error_that_the_site_responds_with_is_a_failure(status, body, verdict):
     reply = requests.Response()
     reply.status_code, reply._content = status, body
     assert classify_error(create_error("the login", reply), during_steps=True).verdict is verdict
+
+
+def test_no_drop_in_of_a_build_is_taken_for_the_owners():
+    sources = (Path(__file__).parents[2] / "provisioning").rglob("*.py")
+    written = {name for file in sources for name in re.findall(r"\.service\.d/([\w-]+\.conf)", file.read_text())}
+    assert "haproof.conf" in written
+    assert written <= set(restart.OWN_DROP_INS)
