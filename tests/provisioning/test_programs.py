@@ -49,6 +49,7 @@ INSTALLED = {
     "python3": ("python3", ALL),
     "restic": ("restic", (Role.NFS, SPARE)),
     "varnish": ("varnishd varnishadm varnishstat varnishlog varnishncsa varnishreload", (Role.TUNNEL,)),
+    "zstd": ("zstd", NODES),
 }
 NOT_INSTALLED = {
     "installed for a NAS only": "rsync",
@@ -56,9 +57,10 @@ NOT_INSTALLED = {
     "Debian's packages of the priorities required and important": """
         apt-cache apt-get apt-mark awk base64 basename bash blkid blockdev cat chmod chown cmp cp cut date dd df dirname
         dpkg dpkg-query du e2fsck e2label env fallocate find findmnt flock getent grep gzip head hostname id install
-        journalctl ln ls mkdir mkfs.ext4 mktemp modprobe mount mountpoint mv nice nproc nsenter paste pidof readlink
-        resize2fs rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat swapoff sync systemctl systemd-analyze
-        systemd-detect-virt systemd-run tail tar tee timeout touch tr tune2fs umount uname uniq unshare wc xargs
+        journalctl ln ls lsattr mkdir mkfs.ext4 mktemp modprobe mount mountpoint mv nice nproc nsenter paste pidof
+        readlink resize2fs rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat swapoff sync systemctl
+        systemd-analyze systemd-detect-virt systemd-run tail tar tee timeout touch tr tune2fs umount uname uniq unshare
+        wc xargs
     """,
     "the shell": """
         case cd command echo eval exec exit export if jobs kill local mapfile printf read return set test trap wait

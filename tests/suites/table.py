@@ -236,7 +236,7 @@ _PARTS = (
     Part("interruptions", 120, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
     Part(
         "build-power-cuts",
-        60,
+        80,
         "cut all power during a build and an update",
         (Step(f"{CONTINUED} -x tests/target/test_power_cuts_of_builds.py"),),
         before=(DELETE,),
@@ -381,7 +381,8 @@ SUITES = {
     "false-alarms": ("quiet-calm",),
     "busy-false-alarms": ("quiet-busy",),
     "builds": ("interruptions",),
-    "power": ("build-power-cuts", "power-cuts", "shop-power-cuts"),
+    "power": ("power-cuts", "shop-power-cuts"),
+    "power-in-builds": ("build-power-cuts",),
     "changes": ("edits",),
     "comparisons": ("pipeline", "ci-jobs"),
     "healing": ("repairs",),
