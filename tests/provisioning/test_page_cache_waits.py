@@ -83,6 +83,16 @@ def test_wait_at_the_gate_and_wait_for_wordpress_share_one_deadline(old_site):
     assert time.monotonic() - began_s < STORED_PAGE_MAX_S
 
 
+def test_reader_of_a_young_page_waits_no_longer_after_an_edit_although_its_fetches_were_slow(site):
+    site.slow_down(3.5, "public")
+    site.get()
+    site.slow_down(9, "late")
+    with site.failing_probes("edition"):
+        began_s = time.monotonic()
+        assert site.get().text == "public"
+        assert time.monotonic() - began_s < STORED_PAGE_MAX_S
+
+
 def test_guest_of_a_slow_site_gets_their_own_page(site):
     site.slow_down(3.5, "EUR")
     site.get()
