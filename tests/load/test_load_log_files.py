@@ -90,7 +90,7 @@ def test_file_without_requests_adds_nothing(tmp_path, content):
         "time;page\n",
         "0|GET /|200\n",
         b"PK\3\4",
-        gzip.compress(b"a" * 99)[:-9],
+        gzip.compress(b"a" * 99, mtime=0)[:-9],
     ],
 )
 def test_file_that_cannot_be_read_does_not_drop_out(tmp_path, content):
