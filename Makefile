@@ -41,6 +41,8 @@ certify: $(VENV)/.synced ## build the lab's target where it is not built, test e
 
 test: setup check ## unit tests, then the lab built from nothing, every feature run, and ten mutation tests
 	$(RUN)/python -m lab down --delete
+	@# This builds the mirror. Some unit tests run its programs, and have no network to build them.
+	$(RUN)/python -m lab up && $(RUN)/python -m lab down --delete
 	$(ONLY_LOOPBACK) $(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
 	$(RUN)/pytest tests features -m "(lab or acceptance or disruptive or short) and not long and $(USUAL)" --chaos lab --drills 3 --seed $(SEED)
 	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins/test_{tables,transactions,searches}_on_ndb.py
