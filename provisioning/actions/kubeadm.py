@@ -18,11 +18,9 @@ from provisioning.actions.machines import in_parallel, is_responding
 from provisioning.clients.durable import SYNC
 from provisioning.clients.ssh import Shell, Unreachable
 from provisioning.target.releases import parse_version
+from provisioning.target.survey import KUBEADM_MARKER
 
-# This file exists on a machine while kubeadm runs there. If it is left over, kubeadm was interrupted, and
-# `kubeadm reset` may run. It must never run on a finished node.
-MARKER = "/var/lib/haproof/kubeadm-unfinished"
-NODE = "/etc/kubernetes/kubelet.conf"  # without MARKER, this file shows that the machine is a node
+NODE = "/etc/kubernetes/kubelet.conf"  # without KUBEADM_MARKER, this file shows that the machine is a node
 TOKEN_TTL = "15m"
 KUBEADM_TIMEOUT_S = 900
 CRI_SOCKET = "unix:///run/containerd/containerd.sock"
@@ -161,7 +159,7 @@ class Progress(StrEnum):
 RESET = f"""
     exec 9>/run/haproof-kubeadm
     flock --wait {KUBEADM_TIMEOUT_S // 2} 9 || {{ echo "another kubeadm is still running here" >&2; exit 75; }}
-    if [ -e {MARKER} ]; then
+    if [ -e {KUBEADM_MARKER} ]; then
         kubeadm reset --force --cri-socket {CRI_SOCKET} 9>&- && rm -rf /etc/cni/net.d/*
     elif [ -e {NODE} ]; then
         exit 0
@@ -181,8 +179,8 @@ def kubeadm_script(command: str) -> str:
     The marker is on disk before kubeadm's first file, and stays until its last one is.
     """
     return f"""{RESET}
-        mkdir -p $(dirname {MARKER}) && touch {MARKER} && {SYNC}
-        kubeadm {command} --config /dev/stdin 9>&- && {SYNC} && rm {MARKER}
+        mkdir -p $(dirname {KUBEADM_MARKER}) && touch {KUBEADM_MARKER} && {SYNC}
+        kubeadm {command} --config /dev/stdin 9>&- && {SYNC} && rm {KUBEADM_MARKER}
     """
 
 
@@ -228,10 +226,10 @@ class Kubeadm:
             return Progress.NOT_STARTED
         self._responding.add(machine)
         try:
-            files = self.shell.run(machine, f"ls -d {MARKER} {NODE} 2>/dev/null").stdout.split()
+            files = self.shell.run(machine, f"ls -d {KUBEADM_MARKER} {NODE} 2>/dev/null").stdout.split()
         except Unreachable:
             return Progress.NOT_STARTED
-        if MARKER in files:
+        if KUBEADM_MARKER in files:
             return Progress.CUT_OFF
         return Progress.FINISHED if files else Progress.NOT_STARTED
 

@@ -24,6 +24,9 @@ RECORD = "/var/lib/haproof/target"
 # On the file server: the site that a build is `restoring` or has `restored` (see `backup.rebuild.RestoreRecord`).
 RESTORED = "/var/lib/haproof/restored"
 UNFINISHED = "/var/lib/haproof/site-unfinished"  # on the file server; see `target.first_build`
+# This file exists on a machine while kubeadm runs there. If it is left over, kubeadm was interrupted: the machine is no
+# node, whichever of its files it has, and `kubeadm reset` may run. That must never run on a finished node.
+KUBEADM_MARKER = "/var/lib/haproof/kubeadm-unfinished"
 # See `actions.rolling.outlive_runner` and `actions.upgrade.mark_while`.
 MAINTENANCE_LOCK, UPGRADING = "/run/haproof-maintenance", "/var/lib/haproof/upgrading"
 READ_TIMEOUT_S = 30
@@ -60,6 +63,7 @@ READ = rf"""
     cd /etc/kubernetes 2>/dev/null || exit 0
     dpkg-query --show kubelet 2>/dev/null | sed -n "s/^kubelet\t\([0-9]*\.[0-9]*\).*/kubelet version\t\1/p"
     ls {UPGRADING} 2>/dev/null | sed "s/^/upgrading\t/"
+    test -e {KUBEADM_MARKER} && exit 0
     sed -n "s|^ *server: https://\(.*\):6443|endpoint\t\1|p" kubelet.conf 2>/dev/null
     cd manifests 2>/dev/null || exit 0
     sed -n "s/^ *image: .*kube-apiserver:v\([0-9]*\.[0-9]*\).*/version\t\1/p" kube-apiserver.yaml 2>/dev/null

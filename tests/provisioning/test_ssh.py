@@ -23,7 +23,7 @@ from environments.roles import Role
 from environments.secret import SecretRef
 from lab.daemon.supervisor import ensure_ssh_key, write_key_digests
 from provisioning.action import ActionFailed
-from provisioning.actions.kubeadm import MARKER, ControlPlaneInitialised, Kubeadm, NodesJoined, kubeadm_script
+from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, NodesJoined, kubeadm_script
 from provisioning.actions.preparation import NodesPrepared, armor_key, signing_key
 from provisioning.actions.sql_node import Database, DatabaseDeclared
 from provisioning.clients.durable import SYNC
@@ -31,7 +31,7 @@ from provisioning.clients.kubernetes import with_files
 from provisioning.clients.ssh import HostKeyChanged, Shell, Unreachable
 from provisioning.edge.connector import Connector
 from provisioning.target.state import State
-from provisioning.target.survey import Survey
+from provisioning.target.survey import KUBEADM_MARKER, Survey
 from tests.support.memory_target import poll_once
 
 CANARY = "canary-5f0c"
@@ -305,7 +305,7 @@ def test_kubeadm_lock_is_not_writable_for_all_users() -> None:
 
 
 def test_files_of_kubeadm_are_on_disk_before_node_counts_as_finished() -> None:
-    assert f"&& {SYNC} && rm {MARKER}" in kubeadm_script("join")
+    assert f"&& {SYNC} && rm {KUBEADM_MARKER}" in kubeadm_script("join")
 
 
 # Process lists

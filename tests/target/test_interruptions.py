@@ -23,8 +23,8 @@ from lab import provider
 from lab.daemon.lock import find_running_daemon
 from lab.paths import Paths
 from provisioning import bringup
-from provisioning.actions.kubeadm import MARKER
 from provisioning.target.state import State
+from provisioning.target.survey import KUBEADM_MARKER
 from tests.support.live_lab import ROOT, build, create_api_client, run_in_lab
 from tests.support.processes import list_children
 
@@ -164,7 +164,7 @@ def _cut_power_during_kubeadm() -> str:
     root = Paths.default().run / "roots" / "123"
     daemon = find_running_daemon(Paths.default())
     assert daemon
-    marker = Path(f"/proc/{daemon.pid}/root{root}{MARKER}")
+    marker = Path(f"/proc/{daemon.pid}/root{root}{KUBEADM_MARKER}")
     poll("kubeadm's start", marker.exists, timeout_s=120, interval_s=0.05)
     return str(_cut_power())
 

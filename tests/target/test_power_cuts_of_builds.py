@@ -18,11 +18,11 @@ from common.poll import poll
 from environments.roles import Role
 from lab.daemon.cgroup import Cgroup
 from lab.paths import Paths
-from provisioning.actions.kubeadm import MARKER
 from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.nodes.installations import MARKERS
 from provisioning.session import open_session
+from provisioning.target.survey import KUBEADM_MARKER
 from tests.support.live_lab import ROOT, build, wait_until_healthy
 from tests.target.test_site_edits import log_in_as_editor
 from tests.target.test_upgrades import OFFER_UPDATE, STARTED
@@ -80,8 +80,8 @@ def list_moments(environment):
         "dpkg installs containerd": has_files(workers, f"{MARKERS}/packages.*", "/usr/bin/containerd*"),
         "NDB's first start": has_files(data, f"{DATA_DIRECTORY}/ndb_*_fs/D1"),
         "mysqld creates its tables": has_files(sql, "/var/lib/haproof/installing-mysql", "/var/lib/mysql/ibdata1"),
-        "kubeadm init": has_files([first], MARKER, ETCD),
-        "a member of etcd joins": has_files(others, MARKER, "/var/lib/etcd/member"),
+        "kubeadm init": has_files([first], KUBEADM_MARKER, ETCD),
+        "a member of etcd joins": has_files(others, KUBEADM_MARKER, "/var/lib/etcd/member"),
         "an image was just pulled": has_files(workers, SITE_LOGS),
         "the site's volume is filled": has_files(files, f"{environment.nfs.export}/.wordpress-*/files/wp-admin"),
         "WordPress is installed": has_run("site installed", 3),
@@ -157,7 +157,7 @@ def cut_once(session, tmp_path):
         pytest.param(Role.WORKER, [SITE_LOGS], id="image just pulled"),
         pytest.param(Role.WORKER, [HOST_KEY], id="first boot"),
         pytest.param(Role.WORKER, [f"{MARKERS}/packages.*", "/usr/bin/containerd*"], id="dpkg"),
-        pytest.param(Role.WORKER, [MARKER, "/var/lib/kubelet/config.yaml"], id="kubeadm join"),
+        pytest.param(Role.WORKER, [KUBEADM_MARKER, "/var/lib/kubelet/config.yaml"], id="kubeadm join"),
         pytest.param(Role.NDB_DATA, [f"{DATA_DIRECTORY}/ndb_*_fs/D1"], id="first start of a data node"),
     ],
 )
