@@ -1,12 +1,14 @@
 """Data that a build reads from machines before it starts, and the NDB node ids that it derives from them."""
 
+import subprocess
+
 import pytest
 
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.actions.restarts import find_restart_reasons
-from provisioning.target.survey import Contents, ndb_configuration, node_ids, parse
+from provisioning.target.survey import KUBEADM_MARKER, READ, Contents, ndb_configuration, node_ids, parse
 
 CONFIG = """\
 [ndbd default]
@@ -50,6 +52,19 @@ def test_survey_rows_are_parsed_by_key() -> None:
     assert contents.mounted_gib == {"/": 10, "/var/log": 0.5}
     assert contents.roles == {Role.NDB_DATA}
     assert contents.node_id is None
+
+
+def test_machine_has_no_role_in_the_cluster_while_kubeadm_is_unfinished(tmp_path):
+    marker = tmp_path / "unfinished"
+    script = READ.replace("/etc/kubernetes", str(tmp_path)).replace(KUBEADM_MARKER, str(marker))
+    (tmp_path / "kubelet.conf").write_text("    server: https://master:6443\n")
+
+    def read_roles():
+        return parse(subprocess.check_output(["bash", "-c", script], text=True)).roles
+
+    assert Role.WORKER in read_roles()
+    marker.touch()
+    assert Role.WORKER not in read_roles()
 
 
 def test_ndb_configuration_has_settings_and_node_ids() -> None:
