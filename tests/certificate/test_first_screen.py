@@ -137,7 +137,7 @@ def test_first_screen_has_six_rows_and_the_page_loses_none(tmp_path):
     head, _, rest = page.partition("</dl>")
     labels = re.findall("<dt>(.*?)</dt>", head)
     assert (len(labels), labels[0], labels[-2:]) == (6, "Broken", ["Takes WordPress down", "Not tested"])
-    assert f'<a href="#more">{rest.count("fills up")} more below: warning</a>' in head
+    assert f'<a href="#more">and {rest.count("fills up")} more below</a>' in head
     assert all(page.count(text) == 1 for text in ("Two caches.", "One NAS.", "One switch.", "Disk 7 fills up"))
 
 
