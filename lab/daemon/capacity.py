@@ -19,6 +19,8 @@ ROUNDS = 75
 # A virtual core has this part of its best speed while another machine uses the other thread of the physical one. That
 # comes and goes for minutes, so a short measurement may miss it, and the kernel does not count it as stolen time.
 SHARED_CORE = 0.5
+# The same calculation has this part of its speed in the records of drills, where many programs take turns on a core.
+SPEED_IN_DRILLS = 0.72
 # Reference cores that are in use during a drill: in its record, the mean of `cores_used` times that of `speed_percent`.
 CORES_OF_ROLE = {
     Role.CONTROL_PLANE: 0.12,
@@ -31,6 +33,7 @@ CORES_OF_ROLE = {
 }
 CORES_OF_DRILL = 0.08  # haproof and the lab's emulations
 CORES_OF_PAGE_CACHE = 0.15  # the caches, and the probes that read from them
+CORES_OF_HOST = 0.09  # of several: its emulation, and the drills that take all its machines down
 CORES_OF_TEST_SHOP = 1.0  # its orders, and WooCommerce in each other request
 BUSY_MAX = 0.85  # the rest is for machines that boot, and for the requests that waited during an outage
 
@@ -64,7 +67,8 @@ def estimate_cores(environment: Environment) -> float:
     """The reference cores that are in use during the environment's drills."""
     machines = sum(CORES_OF_ROLE[machine.role] for machine in environment.machines)
     cache = CORES_OF_PAGE_CACHE if environment.page_cache else 0.0
-    return CORES_OF_DRILL + machines + cache + (CORES_OF_TEST_SHOP if environment.wordpress.test_shop else 0.0)
+    shop = CORES_OF_TEST_SHOP if environment.wordpress.test_shop else 0.0
+    return CORES_OF_DRILL + machines + cache + shop + CORES_OF_HOST * len(environment.hypervisor.hosts)
 
 
 def warn_of_shortage(environment: Environment, processors: Processors) -> None:
@@ -76,11 +80,11 @@ def warn_of_shortage(environment: Environment, processors: Processors) -> None:
 def explain_shortage(environment: Environment, processors: Processors) -> str:
     """Why the processors are too slow for the environment's drills; empty if they are not."""
     reference_cores = estimate_cores(environment) / BUSY_MAX
-    for speed, when, which in (
-        (processors.speed, "", "this"),
-        (processors.shared_speed, " while other virtual machines share its cores", "that"),
+    for speed, share, when, which in (
+        (processors.speed, SPEED_IN_DRILLS, "", "this"),
+        (processors.shared_speed, 1.0, " while other virtual machines share its cores", "that"),
     ):
-        if speed and (needed := reference_cores / speed) > processors.count:
+        if speed and (needed := reference_cores / (share * speed)) > processors.count:
             return (
                 f"This computer is probably too slow for the drills of {environment.name}{when}. With its "
                 f"{len(environment.machines)} machines, they need about {needed:.2f} cores of {which} speed "

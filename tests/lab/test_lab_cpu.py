@@ -126,19 +126,19 @@ def test_more_or_faster_cores_need_no_warning(processors: Processors, monkeypatc
 
 
 def test_doctor_warns_of_virtual_cores_that_are_fast_only_at_times(monkeypatch: pytest.MonkeyPatch) -> None:
-    warning = run_doctor(monkeypatch, Processors(2, 1.0, shared_speed=0.5))[1]
+    warning = run_doctor(monkeypatch, Processors(2, 1.2, shared_speed=0.5))[1]
     assert "drills of cluster while other virtual machines share its cores" in warning
     assert "drills of lab" not in warning
 
 
 def test_cores_that_suffice_for_a_design_can_be_too_slow_for_its_test_shop(tmp_path):
     (file := tmp_path / "shop.toml").write_text('extends = ["nas"]\nwordpress.test_shop = true\n')
-    processors = Processors(2, 1.1)
+    processors = Processors(2, 1.3)
     assert not capacity.explain_shortage(load_environment(find_environment("nas")), processors)
     assert "too slow" in capacity.explain_shortage(load_environment(file), processors)
 
 
-@pytest.mark.parametrize(("name", "measured"), [("lab", 0.65), ("lab", 0.80), ("cached", 1.08)])
+@pytest.mark.parametrize(("name", "measured"), [("lab", 0.65), ("lab", 0.80), ("cached", 1.08), ("nas", 1.36)])
 def test_estimate_is_close_to_the_cores_in_records_of_drills(name, measured):
     assert capacity.estimate_cores(load_environment(find_environment(name))) == pytest.approx(measured, rel=0.15)
 
@@ -147,9 +147,10 @@ def test_estimate_is_close_to_the_cores_in_records_of_drills(name, measured):
     ("command", "speed", "warns"),
     [
         ("certify", 0.3, True),
-        ("certify", 0.5, False),
+        ("certify", 0.7, False),
         ("certify --env cached --chaos cached", 0.6, True),
-        ("certify --env cached --chaos cached", 0.8, False),
+        ("certify --env cached --chaos cached", 1.0, False),
+        ("certify --env nas --chaos nas", 1.0, True),
         ("certify --env cached", 0.3, False),
         ("certify --plan", 0.3, False),
         ("check", 0.3, False),
