@@ -6,7 +6,7 @@ VENV := .venv
 RUN := $(VENV)/bin
 # Picks the drills and mutations of `make test`, and the machines that drills break: make test SEED=7
 SEED ?= 48345
-USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not home and not emulation and not plugins and not shop and not incidents and not hosts and not upgrades and not waits and not capacity and not nas
+USUAL := not faults and not sabotage and not alone and not edits and not neighbours and not rebuild and not vm and not owner and not home and not emulation and not plugins and not shop and not incidents and not hosts and not upgrades and not waits and not capacity and not nas and not scheduler
 # Tests that need neither root nor a target, so that several run at once.
 NEEDS_NOTHING := not lab and $(USUAL)
 # One more than there are processors: a quarter of the time each of them waits for something.
@@ -56,7 +56,8 @@ drills ruler faults edits hosts upgrades neighbours rebuild vm emulation owner o
 	@$(RUN_LONG) $@
 
 unit: setup ## tests that need neither root nor a target
-	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE)
+	@# The real scheduler comes from the lab's mirror.
+	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE) --ignore tests/existing/test_real_scheduler.py
 
 check: setup ## lint, imports and types
 	$(RUN)/ruff check .

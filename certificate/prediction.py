@@ -7,6 +7,7 @@ from typing import Any
 from certificate.impact import Impact
 
 RIGHT_WITHIN_SHARE, RIGHT_WITHIN_S = 0.25, 10.0
+OVERVIEW_FILE = "cluster.json"  # the predictions for all applications of a cluster
 
 
 @dataclass(frozen=True)
@@ -14,6 +15,7 @@ class PredictedLoss:
     """From the fault, all requests fail for `down_s`, and `share` of them for `failing_s`; None: until the repair.
 
     It `may_be_worse` because of something unknown, and `may_be_shorter` by a failover whose time is unknown.
+    One that `depends_on_order` is the worst that the order of new Pods can bring.
     """
 
     down_s: float | None = 0.0
@@ -21,6 +23,7 @@ class PredictedLoss:
     share: float = 0.0
     may_be_worse: bool = False
     may_be_shorter: bool = False
+    depends_on_order: bool = False
 
     @classmethod
     def read(cls, verdict: Mapping[str, Any]) -> "PredictedLoss | None":
@@ -51,7 +54,8 @@ class PredictedLoss:
             parts.append(f"{100 * self.share:.0f} % of requests fail {_format_length(self.failing_s)}")
         if not parts:
             return "unknown" if self.may_be_worse else "visitors notice nothing"
-        return "; ".join(parts) + ", or worse" * self.may_be_worse + ", unless a failover works" * self.may_be_shorter
+        text = "; ".join(parts) + ", in the worst order of Pods" * self.depends_on_order
+        return text + ", or worse" * self.may_be_worse + ", unless a failover works" * self.may_be_shorter
 
     def explain_miss(self, impact: Impact) -> str:
         """How the prediction was wrong; empty if it was right for as long as the fault lasted."""
@@ -66,7 +70,8 @@ class PredictedLoss:
 
         failing_s = loss.down_s + loss.partial_s
         is_timely = self.may_be_shorter or (is_close(self.down_s, loss.down_s) and is_close(self.failing_s, failing_s))
-        if kind == self.kind and is_timely:
+        is_no_worse = self.down_s is None or loss.down_s <= self.down_s or is_close(self.down_s, loss.down_s)
+        if (kind == self.kind and is_timely) or (self.depends_on_order and is_no_worse):
             return ""
         total = f"; errors for {failing_s:.0f} s in all" if loss.down_s and loss.partial_s else ""
         return f"The prediction ({self}) was wrong: {loss}{total}."

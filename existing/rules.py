@@ -4,6 +4,7 @@ from enum import StrEnum
 from typing import Self
 
 DRILL, DOCUMENTS = True, False
+SCHEDULER_TEST = "the long test `scheduler`, without containers"
 
 
 class Rule(StrEnum):
@@ -80,14 +81,50 @@ class Rule(StrEnum):
     STATEFULSET = (
         "StatefulSet",
         "A StatefulSet does not replace a Pod whose node is unreachable.",
-        DOCUMENTS,
-        "kubernetes/kubernetes#54368",
+        DRILL,
+        SCHEDULER_TEST,
     )
     BOUND = (
         "bound to node",
-        "A Pod stays if it is bound to its node, tolerates its loss forever, or fits on no other node.",
+        "A Pod stays if it is bound to its node, tolerates its loss forever, or is accepted by no other node.",
+        DRILL,
+        SCHEDULER_TEST,
+    )
+    NO_ROOM = (
+        "no room",
+        "New Pods compete for resources, host ports and domains. A Pod that fits nowhere stays Pending.",
+        DRILL,
+        SCHEDULER_TEST,
+    )
+    PREEMPTION = (
+        "preemption",
+        "A new Pod that fits nowhere deletes Pods of lower priority, also on nodes that are not lost.",
+        DRILL,
+        SCHEDULER_TEST,
+    )
+    ADMISSION = (
+        "admission",
+        "A new Pod has to pass today's quotas, limit ranges and Pod security. Its classes and its account must exist.",
+        DRILL,
+        SCHEDULER_TEST,
+    )
+    UNREADY = (
+        "unready endpoints",
+        "A Service with `publishNotReadyAddresses` sends requests to the Pods of a lost node until that is back.",
+        DRILL,
+        SCHEDULER_TEST,
+    )
+    REGISTRY = (
+        "registry",
+        "A new Pod does not start while the registry of its image is down, unless its node may use a copy.",
         DOCUMENTS,
-        "Kubernetes: Assigning Pods to Nodes; Taints and Tolerations",
+        "Kubernetes: Images",
+    )
+    MANY_NODES = (
+        "many nodes",
+        "In a zone of up to 50 nodes, no Pod is evicted while at least 3 and 55 % of them are down, but not all.",
+        DOCUMENTS,
+        "Kubernetes: Nodes, rate limits on eviction",
     )
     WEBHOOK = (
         "admission webhook",
@@ -97,7 +134,7 @@ class Rule(StrEnum):
     )
     MEMBERS = (
         "too few members",
-        "A store stops without its last copy, or without the majority of its voting members.",
+        "A store stops without its last copy, or without the majority of its members.",
         DOCUMENTS,
         "Galera: Weighted Quorum; Ceph: Monitor Quorum",
     )

@@ -172,22 +172,41 @@ def check(
     kube_context: Annotated[
         str, typer.Option("--context", metavar="NAME", help="With --kubeconfig: another context than its current one.")
     ] = "",
+    namespaces: Annotated[
+        list[str] | None,
+        typer.Option("--namespace", metavar="NAME", help="With --kubeconfig: only its applications; may be repeated."),
+    ] = None,
+    group_by: Annotated[
+        str | None,
+        typer.Option(
+            metavar="LABEL", help="With --kubeconfig: also lose all nodes with each value; by default, zones."
+        ),
+    ] = None,
+    fail_on: Annotated[
+        str | None,
+        typer.Option(metavar="LOSS", help="With --kubeconfig: down-until-back, down, errors, unknown, or seconds."),
+    ] = None,
+    junit: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="With --kubeconfig: write a JUnit case for each application.")
+    ] = None,
 ) -> None:
     """Test the target as it is, without a build or a drill.
 
     Without --env, it checks the lab. Other options go to pytest, such as -k WORD.
 
     With --kubeconfig, it only reads the cluster's API, and prints the worst node of each published application. Its
-    page goes to --out FOLDER.
+    page goes to --out FOLDER. With --fail-on, it fails if an application would lose that much.
 
     Exit codes: as for certify.
     """
-    if (kubeconfig and env) or (kube_context and not kubeconfig):
-        raise typer.BadParameter("use either --env, or --kubeconfig with or without --context")
+    has_cluster_options = kube_context or any(one is not None for one in (namespaces, group_by, fail_on, junit))
+    if (kubeconfig and env) or (has_cluster_options and not kubeconfig):
+        raise typer.BadParameter("use either --env, or --kubeconfig with its options")
     if kubeconfig:
-        from haproof.overview import run
+        from haproof.overview import Options, run
 
-        raise typer.Exit(run(kubeconfig, kube_context, context.args, as_json=as_json))
+        options = Options(kubeconfig, kube_context, namespaces or [], group_by, fail_on, junit, as_json, context.args)
+        raise typer.Exit(run(options))
     from haproof.scenarios import run_scenarios
 
     arguments = ["--no-build", "-m", "acceptance", *context.args]
@@ -211,7 +230,7 @@ def accept_cluster(env: Env) -> None:
 
 @app.command()
 def compare(
-    before: Annotated[Path, typer.Argument(help="Folder with certificates, drills or load tests.")],
+    before: Annotated[Path, typer.Argument(help="Folder with certificates, drills, load tests or an overview.")],
     after: Annotated[Path, typer.Argument(help="Folder with the same tests after a change.")],
     as_json: Json = False,
     markdown: Annotated[Path | None, typer.Option(metavar="FILE", help="Also write it to FILE, as Markdown.")] = None,
@@ -221,7 +240,8 @@ def compare(
     """Say whether a change has made anything worse.
 
     Compares outages, lost writes, response times and capacity, beyond their noise. Prints the answer, then what has
-    changed or is in doubt. Needs no target.
+    changed or is in doubt. Needs no target. Of two overviews of check --kubeconfig, it compares each application's
+    worst loss.
 
     Exit codes: 0 all was compared, and nothing is worse or has failed; 1 worse, or a later run has failed; 2 an error;
     3 in doubt or not comparable.

@@ -18,7 +18,7 @@ from chaos.state import TargetState
 from common.errors import describe_error
 from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
-from existing.cluster.timing import UNREACHABLE
+from existing.cluster.scheduling.nodes import UNREACHABLE
 from load.capacity.result import DATA_NODE_DOWN, NO_FAULT, WORKER_DOWN
 from load.results.record import EventMark
 from load.run import LoadNotStarted

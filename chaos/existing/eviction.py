@@ -10,7 +10,7 @@ from chaos.planning import PlannedFault
 from chaos.timers import Timers
 from environments.site import OwnSite
 from existing.advice.prediction import Predictor
-from existing.cluster.facts import Risk, SiteFacts
+from existing.cluster.facts import Eviction, Risk, SiteFacts
 from existing.cluster.objects import remove_kind
 
 HOLD_MIN_S, SERVED_S = 90.0, 30.0  # a machine is down for at least so long, and until nothing has failed for so long
@@ -56,3 +56,16 @@ class Absence:
             return (self.hold_s or max(HOLD_MIN_S, outage_s + SERVED_S)) > self.compute_limit_s(facts, risk)
 
         return list(filter(is_run, risks))
+
+
+def list_preempted(facts: SiteFacts, risks: Sequence[Risk], down: Collection[str]) -> list[Risk]:
+    """Of these risks on other machines, those whose Pod may have to make room for the Pods that the fault evicts."""
+    if not facts.scheduler:
+        return []
+    outcome = facts.scheduler.lose(down)
+    names, eviction = set(map(remove_kind, outcome.bystanders)), Eviction(toleration_s=outcome.toleration_s)
+    return [
+        one.model_copy(update={"text": f"{one.text}, and may be preempted", "eviction": eviction})
+        for one in risks
+        if one.name in names
+    ]

@@ -16,7 +16,7 @@ from tempfile import TemporaryFile
 import psutil
 
 from certificate.output.redaction import Redactor
-from chaos.existing.eviction import Absence
+from chaos.existing.eviction import Absence, list_preempted
 from chaos.planning import REFUSED, PlannedFault
 from chaos.state import MALFORMED_ERRORS
 from common.verdict import NotTested
@@ -60,7 +60,9 @@ class Gate:
         """
         site, facts, absence = self.session.site, self.session.facts, absence or Absence()
         risks = select_open([*self._read_risks(), *self._list_lost_quorums(machines)], site.chaos)
+        elsewhere = [one for one in risks if one.danger is Danger.DATA and not one.concerns([*machines, *peers])]
         risks = [one for one in risks if one.concerns([*machines, *peers])]
+        risks += list_preempted(self._read_facts(), elsewhere, machines) if elsewhere else []
         limit_s = min((absence.compute_limit_s(facts, one) for one in risks if one.eviction), default=math.inf)
         if any(one.eviction for one in risks):
             risks = absence.select_run(site, self._read_facts(), risks, machines)

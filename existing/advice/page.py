@@ -50,6 +50,7 @@ def write_site_page(folder: Path, predictor: Predictor) -> Path:
         singles=sum(box.state == "single" for box in boxes),
         predictions=predictions,
         scale_s=1.25 * max([60.0, *lengths_s]),
+        general=dict.fromkeys(text for _, one in predictions for text in one.general),
         doubts=dict.fromkeys(doubt for _, one in predictions for doubt in one.doubts),
         weak_points=list_weak_points(facts),
         remedies=[*Adviser(predictor).list_remedies(), *facts.pitfalls],

@@ -1,18 +1,23 @@
 """A remedy for each weak point and each long timer of an existing site. A second prediction gives its gain."""
 
 import json
+import math
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import cached_property
 
 from environments.target import get_hosts
-from existing.advice.prediction import Prediction, Predictor
-from existing.cluster.facts import Danger, Mobility, Part, PartKind, Remedy, Takeover, Tie, Timer
+from existing.advice.effects import Effect, Prediction
+from existing.advice.placement_remedies import measure_distance, mend_placement
+from existing.advice.prediction import Predictor
+from existing.cluster.annotations import DISPOSABLE_VOLUMES, NEEDS
+from existing.cluster.facts import Danger, Distance, Mobility, Part, PartKind, Remedy, Risk, Takeover, Tie, Timer
 from existing.cluster.kubectl import build_kubectl, build_patch
 from existing.cluster.objects import WORKLOAD_KINDS, remove_kind
 from existing.cluster.patches import Patcher
 from existing.cluster.products import distributions, longhorn
-from existing.cluster.timing import NOT_READY, UNREACHABLE
+from existing.cluster.scheduling.nodes import NOT_READY, UNREACHABLE
 from existing.cluster.weak_points import explain_part, group_by_host, list_weak_points
 from existing.rules import Rule
 
@@ -31,6 +36,11 @@ STATELESS = (
 )
 
 
+def rank_remedy(remedy: Remedy) -> tuple[int, float]:
+    """Sort key: the application's own remedies first, and then the longest outage."""
+    return remedy.distance, -remedy.outage_s
+
+
 class Adviser:
     """Finds the remedies for the site of a predictor."""
 
@@ -44,28 +54,80 @@ class Adviser:
         self._weak_points = list_weak_points(self._facts)
 
     def list_remedies(self) -> list[Remedy]:
-        """In the order of the weak points; then that of the cluster's timer."""
-        remedies = [*self._mend_risks(), *self._mend_parts(), *self._mend_hosts(), *self._mend_cluster()]
+        """In the order of `rank_remedy`; then the commands that settle doubts."""
+        own = {*self._list_own_risks()}
+        others = self._select(self._mend_risk(risk) for risk in self._facts.risks if risk not in own)
+        others = [one.model_copy(update={"distance": Distance.OTHER}) for one in others]
+        remedies = sorted((*self.list_site_remedies(), *self.list_cluster_remedies(), *others), key=rank_remedy)
+        return [*remedies, *self.list_questions()]
+
+    def list_site_remedies(self) -> list[Remedy]:
+        """For the site's parts."""
+        risks = map(self._mend_risk, self._list_own_risks())
+        remedies = self._select((*risks, *self._mend_parts(), *mend_placement(self._site, self._facts, self._outages)))
+        return sorted(remedies, key=rank_remedy)
+
+    def list_cluster_remedies(self) -> list[Remedy]:
+        """For its hosts, its nodes and its timers."""
+        return self._select((*self._mend_hosts(), *self._mend_cluster(), *self._shorten_grace()))
+
+    def list_questions(self) -> list[Remedy]:
+        """The annotations that settle doubts. An operator's Pods have to get theirs from the operator's object."""
+        remedies, predictions = [], self._predictor.predict_all().values()
+        has_doubts = any(one.loss.may_be_worse for one in predictions)
+        for one in (one for one in self._facts.questions if has_doubts or one.annotation != NEEDS):
+            namespace, kind, name = one.target.split("/")
+            words = (f"{kind}/{name}", f"--namespace={namespace}", "--overwrite", f"{one.annotation}={one.value}")
+            is_known = kind in (*WORKLOAD_KINDS, "service", "pod")
+            remedies.append(
+                Remedy(
+                    change=one.instruction + f", in the annotation {one.annotation} of its Pods" * (not is_known),
+                    commands=self._kubectl("annotate", *words) if is_known else (),
+                    gain="The predictions have one doubt less.",
+                    price="haproof cannot verify the annotation. No Pod restarts.",
+                )
+            )
+        return remedies
+
+    def _select(self, remedies: Iterable[Remedy | None]) -> list[Remedy]:
+        """Those whose weak point the site has, in the order of the weak points."""
         order = [*self._weak_points, ""]
-        remedies = [one for one in (*remedies, *self._shorten_grace()) if one.subject in order]
-        return sorted(dict.fromkeys(remedies), key=lambda one: order.index(one.subject))
+        found = dict.fromkeys(one for one in remedies if one and one.subject in order)
+        return sorted(found, key=lambda one: order.index(one.subject))
+
+    def _list_own_risks(self) -> list[Risk]:
+        own = {remove_kind(part.mobility.owner) for part in self._facts.parts if part.mobility}
+        return [risk for risk in self._facts.risks if risk.name in own]
+
+    @cached_property
+    def _outages(self) -> dict[str, tuple[str, Effect]]:
+        """For each part, its worst effect, with the machine whose loss has that."""
+        effects = [(name, one) for name, loss in self._predictor.predict_all().items() for one in loss.effects]
+        effects.sort(key=lambda item: (item[1].length_s, item[1].share))
+        return {effect.part: (name, effect) for name, effect in effects}
 
     def _kubectl(self, *words: str) -> tuple[str]:
         return (build_kubectl(self._site, *words),)
 
-    def _mend_risks(self) -> Iterator[Remedy]:
-        for risk in self._facts.risks:
-            namespace = risk.name.rpartition("/")[0]
-            if risk.danger is Danger.DATA:
-                yield Remedy(
-                    subject=risk.key,
-                    change=f"Copy the data of {risk.name} to a PersistentVolumeClaim of one of these classes",
-                    commands=self._kubectl("get", "storageclasses"),
-                    gain="They outlast a power cut.",
-                    price="Copy them first: any change of the Pod deletes them.",
-                )
-            elif risk.danger is Danger.DEGRADED:
-                yield self._repair(risk.key, risk.name, f"--namespace={namespace}" if namespace else "--all-namespaces")
+    def _mend_risk(self, risk: Risk) -> Remedy | None:
+        """Lost data count as an outage that never ends."""
+        namespace = risk.name.rpartition("/")[0]
+        if risk.danger is Danger.DEGRADED:
+            remedy = self._repair(risk.key, risk.name, f"--namespace={namespace}" if namespace else "--all-namespaces")
+        elif risk.danger is Danger.DATA:
+            remedy = Remedy(
+                subject=risk.key,
+                change=f"Copy the data of {risk.name} to a PersistentVolumeClaim",
+                commands=self._kubectl("get", "storageclasses"),
+                gain="They outlast a power cut.",
+                price="Copy them first: any change of the Pod deletes them. "
+                f"If they may be lost, name the volume in the annotation {DISPOSABLE_VOLUMES}.",
+            )
+        else:
+            return None
+        return remedy.model_copy(
+            update={"outage_s": 0 if risk.eviction else math.inf, "distance": measure_distance(self._facts, risk.name)}
+        )
 
     def _repair(self, subject: str, name: str, scope: str) -> Remedy:
         return Remedy(
@@ -82,7 +144,9 @@ class Adviser:
             is_single = part.mobility and len({*part.nodes}) == 1
             remedies = [*filter(None, self._mend_pods(part, part.mobility))] if part.mobility and is_single else []
             for remedy in (remedies or [self._replicate(part)]) if text else ():
-                yield remedy.model_copy(update={"subject": subject})
+                outage_s = self._outages[part.name][1].length_s if part.name in self._outages else 0.0
+                distance = Distance.OWN if part.address else measure_distance(self._facts, part.name)
+                yield remedy.model_copy(update={"subject": subject, "outage_s": outage_s, "distance": distance})
 
     def _mend_pods(self, part: Part, mobility: Mobility) -> Iterator[Remedy | None]:
         """Of a workload whose Pods are all on one node."""
@@ -147,14 +211,14 @@ class Adviser:
                 price="It applies to all volumes, and also if the node is only cut off from the network.",
             )
         node = part.nodes[0]
-        price = "If the node still runs, that can corrupt data. Remove the taint when the node is back."
+        price = "If the node still runs, a taint can corrupt data, so the command is a comment. Remove the taint later."
         risks = [one for one in self._facts.risks if one.danger is Danger.DATA and one.concerns([node])]
         if others := [one.name for one in risks if not one.eviction or one.eviction.is_drained]:
             change = f"Before a taint can release {part.name} from a lost node, give volumes to {', '.join(others)}"
             return Remedy(change=change, gain=NO_GAIN, price="Storage for their data.")
         (taint,) = self._kubectl("taint", "node", node, "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute")
         return Remedy(
-            change=f"Not now, but when {node} has lost its power: release {part.name} by this, without the #",
+            change=f"Only when {node} has lost its power, release {part.name} with a taint",
             commands=("\n".join(f"# {line}" for line in taint.splitlines()),),
             gain=f"{self._compare_freed(part, RELEASE)} The time counts from the command.",
             price=price,
@@ -176,12 +240,16 @@ class Adviser:
             gain = "The time of its takeover is known."
         elif part.address:
             change = f"Serve {part.address} from several machines; once they do, add it to virtual_addresses"
+        elif mobility.tie is Tie.DISK and part.kind in (PartKind.DATABASE, PartKind.SERVICE) and len(part.nodes) == 1:
+            change = f"Replicate {part.name} to other nodes, with the program's own failover or an operator"
+            price = "Two more copies of its data. A store must not share its files with a second Pod."
         elif mobility.tie is Tie.DISK and not part.needs_majority:
-            change = f"Copy the data of {part.name} to a ReadWriteMany volume; these are your classes"
+            change = f"Copy the data of {part.name} to a ReadWriteMany volume"
             commands, gain = self._kubectl("get", "storageclasses"), self._compare_shared(part, mobility)
-            price = "A shared storage that the program supports, and an outage while the data are copied."
+            price = "A shared storage that the program supports, and an outage while the data are copied. Keep one Pod."
         elif not part.needs_majority and part.mobility and (change := self._explain_single(part, mobility)):
-            gain, price = "A second Pod is then safe.", "That depends on the program."
+            gain = "Further remedies become possible. Only the program's documents can say whether two Pods may run."
+            price = "That depends on the program."
         else:
             change = f"Let {part.name} run on three nodes"
         return Remedy(change=change, commands=commands, gain=gain, price=price)
@@ -273,7 +341,7 @@ class Adviser:
 
     def _compare_freed(self, part: Part, takeover: Takeover | None, **mobility: object) -> str:
         """The gain if its Pods could move, with these settings."""
-        changed = (part.mobility or Mobility()).model_copy(update={"tie": None, **mobility})
+        changed = (part.mobility or Mobility()).model_copy(update={"tie": None, "is_freed": part.is_stuck, **mobility})
         return self._compare(part, mobility=changed, is_stuck=False, takeover=takeover)
 
     def _compare_shared(self, part: Part, mobility: Mobility) -> str:

@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
 from certificate.output.terminal import WIDTH
-from existing.advice.prediction import Prediction
+from existing.advice.effects import Prediction
 from existing.cluster.facts import Remedy, SiteFacts
 from existing.cluster.weak_points import describe_site, list_unexamined, list_weak_points
 
@@ -36,7 +36,9 @@ def format_predictions(predictions: Mapping[str, Prediction]) -> Iterator[str]:
     for (loss, *effects), machines in names.items():
         yield wrap(f"Without {' or '.join(machines)}: {loss}", "", "  ")
         yield from (wrap(f"- {effect}", "", "  ") for effect in effects)
-    if doubts := dict.fromkeys(doubt for one in predictions.values() for doubt in one.doubts):
+    if general := dict.fromkeys(text for one in predictions.values() for text in one.general):
+        yield wrap(f"Unknown for each machine: {'; '.join(general)}", "", "  ")
+    if doubts := dict.fromkeys(doubt for one in predictions.values() for doubt in one.doubts if doubt not in general):
         yield wrap(f"Not included: {'; '.join(doubts)}", "", "  ")
 
 

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 
+from existing.cluster.annotations import ADDRESS_NODES, split_words
 from existing.cluster.facts import Announcement, Takeover, Timer
 from existing.cluster.objects import (
     ClusterObjects,
@@ -10,6 +11,7 @@ from existing.cluster.objects import (
     get_name,
     get_namespace,
     get_owner,
+    has_image,
     list_balanced_addresses,
     list_nodes,
     once_per_cluster,
@@ -19,6 +21,8 @@ from existing.rules import Rule
 from provisioning.clients.kubeconfig import Item
 
 RENEWAL_S = 2.0  # from the end of a lease until another node has it
+UNKNOWN_MOVE = Takeover(rule=Rule.NO_TIME)
+SILENT = r"etcd|kube-(apiserver|controller-manager|scheduler|proxy)|flannel|node-exporter|csi-node-driver-registrar"
 
 
 def is_exposed(service: Item) -> bool:
@@ -39,6 +43,14 @@ def list_announcements(objects: ClusterObjects, services: Sequence[str], host: s
     return [one for one in announcements if one.address == host] or announcements
 
 
+def list_outside_addresses(objects: ClusterObjects) -> list[str]:
+    """The addresses of Services that no node is known to have."""
+    balanced = {name: list_balanced_addresses(service) for name, service in objects.services.items()}
+    return [
+        addresses[0] for name, addresses in balanced.items() if addresses and not _read_announcements(objects, name)
+    ]
+
+
 def read_l2_lease(objects: ClusterObjects, service: str) -> Item:
     """The spec of the lease by which Cilium announces a Service; empty if there is none."""
     name = f"cilium-l2announce-{service.replace('/', '-')}"
@@ -48,13 +60,19 @@ def read_l2_lease(objects: ClusterObjects, service: str) -> Item:
 @once_per_cluster
 def _read_announcements(objects: ClusterObjects, service: str) -> list[Announcement]:
     addresses = list_balanced_addresses(objects.services[service])
+    if addresses and (value := get_annotations(objects.services[service]).get(ADDRESS_NODES)) is not None:
+        nodes = tuple(objects.node_names.get(word, "") for word in split_words(value))
+        if not all(nodes):  # a mistyped name settles nothing
+            nodes = tuple(map(get_name, objects.nodes))
+            return [Announcement(address=addresses[0], candidates=nodes, takeover=UNKNOWN_MOVE, service=service)]
+        return [Announcement(address=addresses[0], candidates=nodes, takeover=UNKNOWN_MOVE)] if nodes else []
     if nodes := tuple(objects.node_names[one] for one in addresses if one in objects.node_names):  # as with k3s
         return [Announcement(address=f"of {service}", candidates=tuple(dict.fromkeys(nodes)))]
-    return [_describe(objects, service, address) for address in addresses[:1]]
+    return [one for address in addresses[:1] if (one := _describe(objects, service, address))]
 
 
-def _describe(objects: ClusterObjects, service: str, address: str) -> Announcement:
-    """Without a sign of its holder, any node may have it."""
+def _describe(objects: ClusterObjects, service: str, address: str) -> Announcement | None:
+    """Without a sign of its holder, any node may have it; None if no Pod of the cluster could announce an address."""
     nodes, leases = tuple(map(get_name, objects.nodes)), read_leases(objects)
     own = leases.get(service.replace("/", "/kubevip-"))
     shared = next((spec for name, spec in leases.items() if name.endswith("/plndr-svcs-lock")), {})
@@ -62,12 +80,20 @@ def _describe(objects: ClusterObjects, service: str, address: str) -> Announceme
     if holder := lease.get("holderIdentity") or get_annotations(objects.services[service]).get("kube-vip.io/vipHost"):
         length = Timer(length_s=lease.get("leaseDurationSeconds", 15) + RENEWAL_S, is_assumed=False)
         moved = Takeover(rule=Rule.LEASE, steps=(("its lease expires", length),), stops_without_api=True)
-        takeover = moved if lease else Takeover(rule=Rule.NO_TIME)
+        takeover = moved if lease else UNKNOWN_MOVE
         return Announcement(address=address, candidates=(holder,) if holder in nodes else nodes, takeover=takeover)
     if speakers := _list_speakers(objects):
         holders = tuple(_list_metallb_holders(objects, service))
         return Announcement(address=address, candidates=holders or speakers, takeover=Takeover(rule=Rule.METALLB))
-    return Announcement(address=address, candidates=nodes, takeover=Takeover(rule=Rule.NO_TIME))
+    if not _may_announce(objects):
+        return None
+    return Announcement(address=address, candidates=nodes, takeover=UNKNOWN_MOVE, service=service)
+
+
+@once_per_cluster
+def _may_announce(objects: ClusterObjects) -> bool:
+    """Only a Pod in the network of its node can."""
+    return any(pod["spec"].get("hostNetwork") and not has_image(pod, SILENT) for pod, *_ in objects.groups.values())
 
 
 @once_per_cluster

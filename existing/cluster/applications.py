@@ -32,6 +32,11 @@ class Application:
     workload: str
     url: str
 
+    @property
+    def key(self) -> str:
+        """Unique in a cluster."""
+        return self.workload or self.service
+
 
 def list_applications(objects: ClusterObjects) -> list[Application]:
     """Each workload once, with its best address: that of a route, of a tunnel, or of its own Service."""

@@ -3,7 +3,8 @@
 import re
 from collections.abc import Sequence
 
-from existing.cluster.facts import Part, PartKind
+from existing.cluster.annotations import MEMBERS_NEEDED
+from existing.cluster.facts import Part, PartKind, Question
 from existing.cluster.objects import (
     ClusterObjects,
     get_labels,
@@ -18,14 +19,27 @@ from existing.cluster.objects import (
 )
 from existing.cluster.parts import PartCollector
 from existing.cluster.products import primaries
-from existing.cluster.products.programs import DATABASE_PROXIES, DATABASE_VARIABLES, MYSQL, is_store
-from existing.cluster.references import list_named_services, list_references
+from existing.cluster.products.programs import (
+    DATABASE_PROXIES,
+    DATABASE_VARIABLES,
+    INDEPENDENT,
+    MYSQL,
+    has_voting_members,
+    is_store,
+)
+from existing.cluster.references import (
+    has_secret_settings,
+    list_named_services,
+    list_references,
+    list_secret_addresses,
+    resolve_members,
+)
+from existing.cluster.releases import get_release
 from existing.cluster.volumes import list_volumes
 from provisioning.clients.kubeconfig import Item
 
 DEFAULT_HOST = "mysql"  # of the official image
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
-VOTING = r"galera|wsrep|xtradb-cluster|group.replication|mysql\.oracle\.com"
 CLUSTER_LABELS = ("app.kubernetes.io/instance", "mysql.oracle.com/cluster", "cnpg.io/cluster", "cluster-name")
 VARIABLE = re.compile(r"(?i)(.*_)?(db|database|pg|postgres\w*|mysql|mariadb|mongo\w*)_*(host(name)?|ur[il]|dsn)")
 OFFERED_MAX = 3
@@ -43,14 +57,36 @@ def read_database_host(objects: ClusterObjects, namespace: str, container: Item,
 
 
 def find_database_host(objects: ClusterObjects, workload: str) -> str:
-    """The first Service that a setting of any kind calls a database; empty if none does."""
+    """The first Service that a setting of any kind calls a database, or else that of its release; empty if none is."""
     namespace = workload.partition("/")[0]
     for reference in list_references(objects, workload) if workload in objects.groups else ():
         name, pods = objects.resolve(reference.host, namespace)
         is_own = not reference.is_in_file or name.startswith(f"{namespace}/")
         if reference.is_database and is_own and pods and get_owner(pods[0]) != workload:
             return reference.host
-    return ""
+    return _find_own_database(objects, workload) if workload in objects.groups else ""
+
+
+def _find_own_database(objects: ClusterObjects, workload: str) -> str:
+    """A workload with settings in a Secret uses the only database that was installed with it."""
+    pod = objects.groups[workload][0]
+    own = _index_databases(objects).get(get_release(pod), []) if get_release(pod) else []
+    if len(own) != 1 or own == [workload] or not (has_secret_settings(pod) or list_secret_addresses(pod)):
+        return ""
+    services = sorted(
+        objects.services_of[own[0]],
+        key=lambda one: (objects.services[one]["spec"].get("clusterIP") == "None", len(one)),
+    )
+    return services[0].partition("/")[2]
+
+
+@once_per_cluster
+def _index_databases(objects: ClusterObjects) -> dict[str, list[str]]:
+    """The workloads of known database servers that have a Service, by their release."""
+    databases: dict[str, list[str]] = {}
+    for owner in (one for one in objects.services_of if is_store(objects.groups[one][0])):
+        databases.setdefault(get_release(objects.groups[owner][0]), []).append(owner)
+    return databases
 
 
 def add_database(collector: PartCollector, host: str, workload: Part) -> Part:
@@ -60,7 +96,7 @@ def add_database(collector: PartCollector, host: str, workload: Part) -> Part:
         return _add_unknown(collector, "the Pods do not show where the database is", namespace)
     if host in LOOPBACK:
         return _add_sidecar(collector, host, workload)
-    name, pods = objects.resolve(host, namespace)
+    name, pods = resolve_members(objects, workload.name, host)
     if pods is None:
         return collector.add(Part(kind=PartKind.DATABASE, name=name, address=name))
     return add_server(collector, PartKind.DATABASE, name, pods)
@@ -109,15 +145,34 @@ def _add_members(collector: PartCollector, kind: PartKind, name: str, pods: Sequ
     labelled = [pod for pod in pods if primaries.is_primary(pod)] if len(pods) > 1 else []
     primary = pods[0] if is_selected else labelled[0] if len(labelled) == 1 else None
     pods = members if is_selected else pods
-    votes = any(mentions(pod, VOTING) for pod in pods)
-    part = collector.add_pods(kind, name, pods, needs_majority=votes)
+    votes = is_voting(pods)
+    is_assumed = not (votes or primary) and _has_own_data_in_each_pod(objects, pods)
+    part = collector.add_pods(kind, name, pods, needs_majority=votes or is_assumed)
     if kind is PartKind.DATABASE and not all(map(is_store, pods)):
         collector.unexamined.append(f"where {name} keeps its data: haproof does not know its image")
     if primary:
         return _add_failover(collector, part, primary)
-    if len(pods) > 1 and not votes and _keeps_data(objects, pods[0]):
+    if is_assumed and not part.members_needed:
         collector.doubt(f"whether the {len(pods)} Pods of {name} have the same data", list_nodes(pods))
+        instruction = f"Say how many of the {len(pods)} Pods of {name} have to run"
+        question = Question(
+            target=get_owner(pods[0]), annotation=MEMBERS_NEEDED, value=str(len(pods) // 2 + 1), instruction=instruction
+        )
+        collector.questions.append(question)
     return part
+
+
+def is_voting(pods: Sequence[Item]) -> bool:
+    """Whether they are the members of a store that is known to need their majority."""
+    return len(pods) > 1 and has_voting_members(pods[0]) and not has_image(pods[0], DATABASE_PROXIES)
+
+
+def _has_own_data_in_each_pod(objects: ClusterObjects, pods: Sequence[Item]) -> bool:
+    """Pods that only share a volume are no members of a store."""
+    if len(pods) < 2 or has_image(pods[0], INDEPENDENT):
+        return False
+    first, second = ({one for one in list_volumes(objects, [pod]) if not one.is_read_only} for pod in pods[:2])
+    return is_store(pods[0]) or first != second or any(one.is_on_each_node for one in first)
 
 
 def _add_failover(collector: PartCollector, part: Part, primary: Item) -> Part:

@@ -7,11 +7,12 @@ from urllib.parse import urlsplit
 from environments.roles import Role
 from environments.site import KEY, OwnSite, SiteMachine
 from existing.cluster.applications import find_routed_workloads, list_applications
-from existing.cluster.database import LOOPBACK, add_database, find_database_host, read_database_host
+from existing.cluster.database import LOOPBACK, add_database, find_database_host, is_voting, read_database_host
 from existing.cluster.dependencies import Dependencies, is_address
 from existing.cluster.entrance import Entrance
 from existing.cluster.facts import Part, PartKind, Pods, SiteFacts, Unknown
 from existing.cluster.machines import SiteUnclear, list_machines, list_managed, match_vms
+from existing.cluster.needs import describe_need, list_registries
 from existing.cluster.objects import (
     CONTROL_PLANE_LABELS,
     MICROK8S_SERVER,
@@ -33,7 +34,9 @@ from existing.cluster.products import etcd
 from existing.cluster.products.programs import PROXIES, WORDPRESS, recognise, runs
 from existing.cluster.risks import list_risks
 from existing.cluster.routes import list_published_workloads
-from existing.cluster.timing import TOLERATION_S, read_timers, read_toleration_s
+from existing.cluster.scheduling.nodes import TOLERATION_S, list_down_nodes, read_toleration_s
+from existing.cluster.scheduling.rescheduler import create_rescheduler
+from existing.cluster.timing import read_timers
 from existing.cluster.volumes import read_volume
 from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, Item
 from provisioning.clients.proxmox import ProxmoxClient
@@ -79,20 +82,23 @@ def describe_workload(
     host = host or find_database_host(objects, name)
 
     collector = PartCollector(objects)
-    workload = collector.add_pods(PartKind.WORKLOAD, name, pods)
+    workload = collector.add_pods(
+        PartKind.WORKLOAD, name, pods, needs_majority=is_voting(pods) and "/deployment/" not in name
+    )
     if host or is_wordpress:
         collector.link(workload, add_database(collector, host, workload))
     entrance = Entrance(collector, workload, urlsplit(site.site.base).hostname or "", is_given=is_given)
     entrance.add_parts()
-    dependencies = Dependencies(collector, site.optional_services)
+    dependencies = Dependencies(collector, workload, site.optional_services)
     dependencies.add_parts(entrance.doubtful)
     is_on_the_way = any(part.kind in (PartKind.TUNNEL, PartKind.PROXY) for part in collector.parts.values())
     needs_dns = dependencies.uses_names or is_on_the_way or (not is_address(host) if host else is_wordpress)
     dns_pods = objects.select({"k8s-app": "kube-dns"}) or objects.select({"k8s-app": "coredns"})
     if needs_dns or is_wordpress:
         collector.link(workload, collector.add_pods(PartKind.DNS, "CoreDNS", dns_pods))
-    if dns_pods and not needs_dns and (collector.suspects or not host):
+    if dns_pods and not (needs_dns or dependencies.is_settled) and (collector.suspects or not host):
         collector.suspect(get_owner(dns_pods[0]), dns_pods)
+    dependencies.ask()
     _add_control_plane(collector, machines)
 
     parts = sorted(collector.parts.values(), key=lambda part: list(PartKind).index(part.kind))
@@ -116,6 +122,9 @@ def describe_workload(
         parts=tuple(parts),
         announcements=tuple(entrance.announcements),
         unexamined=tuple(collector.unexamined),
+        possible_needs=tuple(describe_need(objects, one) for one in collector.suspects.values()),
+        registries=list_registries(objects, parts),
+        questions=tuple(dict.fromkeys(collector.questions)),
     )
     unknowns = [*collector.unknowns, *(Unknown(text=text) for text in objects.describe_unread())]
     return facts.model_copy(update={"unknowns": tuple(unknowns)})
@@ -142,6 +151,8 @@ def _describe_cluster(objects: ClusterObjects) -> Item:
         "api_is_local": api_host in LOOPBACK,
         "node_grace_s": timers.grace.length_s,
         "timers": timers,
+        "scheduler": create_rescheduler(objects),
+        "down": tuple(sorted(list_down_nodes(objects))),
         "unready": tuple(list_unready(objects.workloads)),
         "cordoned": tuple(
             node["metadata"]["name"] for node in objects.nodes if node.get("spec", {}).get("unschedulable")

@@ -1,6 +1,19 @@
-"""PodDisruptionBudgets, and the Pods that they protect."""
+"""PodDisruptionBudgets, the Pods that they protect, and the drains that they block."""
 
-from existing.cluster.objects import ClusterObjects, get_labels, get_namespace, selects
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+from existing.cluster.objects import (
+    ClusterObjects,
+    get_condition,
+    get_labels,
+    get_name,
+    get_namespace,
+    get_owner,
+    list_nodes,
+    selects,
+)
+from existing.cluster.volumes import is_on_one_node, list_persistent_volumes
 from provisioning.clients.kubeconfig import Item
 
 
@@ -13,3 +26,37 @@ def protects(budget: Item, pod: Item) -> bool:
     """An empty selector matches all Pods of its namespace, and a missing one none."""
     selector, is_near = budget["spec"].get("selector"), get_namespace(budget) == get_namespace(pod)
     return selector is not None and is_near and selects(selector, get_labels(pod))
+
+
+def is_lifted_by_operator(budget: Item) -> bool:
+    """Longhorn, Rook and CloudNativePG lift their own budgets when a node is cordoned."""
+    groups = [one.get("apiVersion", "") for one in budget["metadata"].get("ownerReferences") or []]
+    return "/instance-manager-" in get_name(budget) or any("rook.io" in one or "cnpg.io" in one for one in groups)
+
+
+def list_drain_blockers(
+    objects: ClusterObjects, list_destinations: Callable[[Item], Sequence[str]]
+) -> dict[str, list[str]]:
+    """By node: the budgets that allow fewer evictions than its drain needs. Two budgets of a Pod allow none."""
+    budgets: dict[str, list[Item]] = {}
+    for budget in (one for one in list_budgets(objects) if not is_lifted_by_operator(one)):
+        budgets.setdefault(get_namespace(budget), []).append(budget)
+    staying, blockers = Counter[tuple[str, str]](), dict[str, dict[str, None]]()
+    for pod in (one for one in objects.pods if get_namespace(one) in budgets and _is_drained(one)):
+        own, (node,) = [one for one in budgets[get_namespace(pod)] if protects(one, pod)], list_nodes([pod])
+        for budget in own:
+            status, name = budget.get("status", {}), get_name(budget)
+            spare = status.get("currentHealthy", status.get("expectedPods", 0)) - status.get("desiredHealthy", 0)
+            is_ready = get_condition(pod, "Ready").get("status") == "True"
+            is_free = not is_ready and (spare >= 0 or budget["spec"].get("unhealthyPodEvictionPolicy") == "AlwaysAllow")
+            if len(own) > 1 or (not is_free and staying[node, name] >= status.get("disruptionsAllowed", spare)):
+                blockers.setdefault(node, {})[name] = None
+            # Each Pod that runs again elsewhere allows the next eviction.
+            is_local = any(is_on_one_node(one["spec"]) for one in list_persistent_volumes(objects, pod))
+            staying[node, name] += is_ready and (is_local or len(list_destinations(pod)) == 1)
+    return {node: list(names) for node, names in blockers.items()}
+
+
+def _is_drained(pod: Item) -> bool:
+    is_static = any(one["kind"] == "Node" for one in pod["metadata"].get("ownerReferences") or [])
+    return not is_static and "/daemonset/" not in get_owner(pod)

@@ -4,8 +4,9 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
 from existing.cluster.addresses import is_exposed, list_announcements, list_exposed_workloads
+from existing.cluster.annotations import ADDRESS_NODES
 from existing.cluster.database import add_server
-from existing.cluster.facts import Announcement, Part, PartKind
+from existing.cluster.facts import Announcement, Part, PartKind, Question
 from existing.cluster.objects import get_owner, has_image
 from existing.cluster.parts import PartCollector
 from existing.cluster.products.programs import PROXIES, WORDPRESS, runs
@@ -41,6 +42,12 @@ class Entrance:
         self._collector.unexamined.append(f"the router or load balancer before {last}")
         services = [name for owner in self._outermost for name in self._objects.services_of.get(owner, [])]
         self.announcements = list_announcements(self._objects, services, self._host)
+        for one in (one for one in self.announcements if one.service):
+            instruction = f"Name the nodes that may have the address {one.address}; none, if it is outside the cluster"
+            target = one.service.replace("/", "/service/")
+            self._collector.questions.append(
+                Question(target=target, annotation=ADDRESS_NODES, value="", instruction=instruction)
+            )
         if not (has_route or any(is_exposed(self._objects.services[name]) for name in self._behind)):
             self._suspect(list_exposed_workloads(self._objects))  # one may have routes of a kind that is not known
 

@@ -1,14 +1,15 @@
 """What was discovered of a site. It is stored before a drill, because the cluster's API may be what is down."""
 
 from collections.abc import Collection
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, model_validator
+from pydantic import BaseModel, ConfigDict, Field, SkipValidation, model_validator
 
 from common.formats import Versioned
 from environments.roles import Role
 from environments.site import OwnSite, SiteMachine
+from existing.cluster.scheduling.fates import Scheduler
 from existing.rules import Rule
 
 
@@ -110,14 +111,6 @@ class Ownership(Fact):
     autoscaler: str = ""
 
 
-class Webhook(Fact):
-    """Without its Pods on `nodes`, the API refuses new Pods; if it `blocks_itself`, also their own replacements."""
-
-    name: str
-    nodes: tuple[str, ...] = ()
-    blocks_itself: bool = False
-
-
 class Start(StrEnum):
     """When the steps of a takeover begin."""
 
@@ -141,11 +134,15 @@ class Takeover(Fact):
 
 
 class Announcement(Fact):
-    """An address of a load balancer, which one of `candidates` has at a time. Without a `takeover`, it never moves."""
+    """An address of a load balancer, which one of `candidates` has at a time. Without a `takeover`, it never moves.
+
+    It has the name of its `service` if nothing shows which program announces the address.
+    """
 
     address: str
     candidates: tuple[str, ...]
     takeover: Takeover | None = None
+    service: str = ""
 
 
 class Unknown(Fact):
@@ -164,6 +161,8 @@ class Mobility(Fact):
 
     `is_attached`: the node must give up a volume first. `is_released`: the storage deletes the old Pod by force.
     `selector` and `other_tolerations` are JSON, for patches. `single` says why no second Pod may run beside one.
+    `refusal` says why the API accepts no new Pod. `is_freed`: a remedy is taken to have removed the tie, which
+    the cluster's objects still show.
     """
 
     owner: str = ""
@@ -178,13 +177,28 @@ class Mobility(Fact):
     other_tolerations: str = "[]"
     single: str = ""
     ownership: Ownership = Ownership()
-    webhooks: tuple[Webhook, ...] = ()
+    refusal: str = ""
+    shareable_volumes: tuple[str, ...] = ()  # by its annotations
+    is_freed: bool = False
+
+
+class Distance(IntEnum):
+    """What a remedy changes: the application's own namespace, something that it shares, or another application."""
+
+    OWN = 0
+    SHARED = 1
+    OTHER = 2
 
 
 class Remedy(Fact):
-    """A `change` that the owner may make by `commands`; `subject` is that of its weak point, if it has one."""
+    """A `change` that the owner may make by `commands`; `subject` is that of its weak point, if it has one.
+
+    It shortens or removes an outage of `outage_s`. Its `distance` is from the application that it helps.
+    """
 
     subject: str = ""
+    outage_s: float = 0.0
+    distance: Distance = Distance.SHARED
     change: str
     commands: tuple[str, ...] = ()
     gain: str
@@ -214,6 +228,8 @@ class Part(Pods):
     does without the disk of one member. Members that are stuck do not move to another node by themselves.
     `unknown` says why its machines are not known; `flaw` is a weak point that does not follow from its machines.
     If all requests go to one member, `primary` is its node. One that `is_replicated` outlasts any one machine.
+    `members_needed` is the owner's word, and comes before `needs_majority`. The Service of one that `keeps_unready`
+    never stops sending requests to a lost member.
     """
 
     kind: PartKind
@@ -229,6 +245,8 @@ class Part(Pods):
     primary: str = ""
     is_replicated: bool = False
     takeover: Takeover | None = None
+    members_needed: int = 0
+    keeps_unready: bool = False
 
     def __str__(self) -> str:
         return super().__str__().replace("Pod", self.member, 1)
@@ -245,7 +263,29 @@ class Part(Pods):
 
     def fails_without(self, count: int) -> bool:
         """Whether it stops when so many members are down."""
-        return count > 0 and count * (2 if self.needs_majority else 1) >= len(self.nodes)
+        needed = self.members_needed or (len(self.nodes) // 2 + 1 if self.needs_majority else 1)
+        return count > 0 and len(self.nodes) - count < needed
+
+
+class Need(Fact):
+    """The parts of a Service or a workload that is not among the site's own parts.
+
+    With `clients`, it belongs to a registry from which the new Pods of these workloads pull an image.
+    """
+
+    name: str
+    parts: tuple[Part, ...]
+    clients: tuple[str, ...] = ()
+    is_certain: bool = False
+
+
+class Question(Fact):
+    """A doubt that the owner settles by an `annotation` of `NAMESPACE/KIND/NAME`; `value` is haproof's guess."""
+
+    target: str
+    annotation: str
+    value: str
+    instruction: str
 
 
 class Danger(StrEnum):
@@ -298,7 +338,10 @@ class SiteFacts(Fact, Versioned):
     `toleration_s`: how long the site's Pods stay on a node that is down. `unready`: workloads that lacked Pods.
     `unread` has the resources that could not be read, each with the reason. Proxmox HA restarts the machines
     in `managed` when their host is lost. `context` and `server` say how the cluster was reached.
+    `down` has the nodes that are not Ready. The `scheduler` is not stored.
     """
+
+    model_config = ConfigDict(arbitrary_types_allowed=True)
 
     identity: str
     distribution: str
@@ -333,6 +376,11 @@ class SiteFacts(Fact, Versioned):
     talos_minor: int = 0
     announcements: tuple[Announcement, ...] = ()
     unknowns: tuple[Unknown, ...] = ()
+    possible_needs: tuple[Need, ...] = ()
+    registries: tuple[Need, ...] = ()
+    questions: tuple[Question, ...] = ()
+    down: tuple[str, ...] = ()
+    scheduler: SkipValidation[Scheduler] | None = Field(None, exclude=True, repr=False)
 
     @model_validator(mode="before")
     @classmethod

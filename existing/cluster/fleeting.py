@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 
 from environments.site import OwnSite
+from existing.cluster.annotations import DISPOSABLE_VOLUMES, read_words
 from existing.cluster.facts import Danger, Eviction, Risk
 from existing.cluster.objects import ClusterObjects, get_owner, list_containers, list_nodes, remove_kind
 from existing.cluster.products import etcd
@@ -16,14 +17,16 @@ from existing.cluster.products.programs import (
     list_data_folders,
     recognise,
 )
-from existing.cluster.timing import read_toleration_s
+from existing.cluster.scheduling.nodes import read_toleration_s
 from existing.cluster.volumes import LASTING, get_source, read_volume
 from provisioning.clients.kubeconfig import Item
 
+LAYOUT = ("containers", "initContainers", "volumes", "tolerations", "nodeSelector", "affinity")
 OTHER_FILES = re.compile(r"backup|dump|\blogs?\b|initdb|^/etc/|^/tmp|cache|plugins|themes")
 SCRATCH = re.compile(
     r"^(/var)?/run(/|$)|^/dev/|^/csi(/|$)|/([\w.-]*[._-])?(te?mp|tmpfs|caches?|scratch|logs?|sockets?|transcodes?)(/|$)"
 )
+SCRATCH_NAME = re.compile(r"(^|-)(te?mp|tmpfs|cache|scratch|logs?|sockets?|work(ing)?-?dir|conf-dir)(-dir|-volume)?$")
 
 
 def list_fleeting_data(objects: ClusterObjects, site: OwnSite, workload: str, *, is_wordpress: bool) -> Iterator[Risk]:
@@ -32,18 +35,32 @@ def list_fleeting_data(objects: ClusterObjects, site: OwnSite, workload: str, *,
     for owner, pods in objects.groups.items():
         name, shared = remove_kind(owner), site.shared_volumes if owner == workload else None
         disposable = [one.rpartition("/")[2] for one in site.disposable_volumes if one.startswith(f"{name}/")]
+        disposable += read_words(objects, owner, DISPOSABLE_VOLUMES) or ()
         losses: dict[tuple[str, Eviction | None], list[Item]] = {}
+        last_layout, own = None, []
         for pod in (pod for pod in pods if id(pod) not in members):
-            programs = _group_containers(pod, is_wordpress=is_wordpress and owner == workload)
-            for loss in _list_unknown_data(objects, pod, programs, [*disposable, *(shared or ())]):
+            layout = [pod["spec"].get(field) for field in LAYOUT]
+            if layout != last_layout:  # the Pods of a workload are mostly alike
+                last_layout = layout
+                own = [
+                    *_iterate_losses(objects, pod, shared, disposable, is_wordpress=is_wordpress and owner == workload)
+                ]
+            for loss in own:
                 losses.setdefault(loss, []).append(pod)
-            # A sidecar often has the image of its server, and not its volume.
-            reasons = [[_explain_loss(objects, shared, pod, one, c) for c in own] for one, own in programs.items()]
-            if text := ", and ".join(texts[0] for texts in reasons if all(texts)):
-                losses.setdefault((text, None), []).append(pod)
         for (text, eviction), losers in losses.items():
             machines = list_nodes(losers)
             yield Risk(danger=Danger.DATA, name=name, text=f"{name} {text}", machines=machines, eviction=eviction)
+
+
+def _iterate_losses(
+    objects: ClusterObjects, pod: Item, shared: Sequence[str] | None, disposable: Sequence[str], *, is_wordpress: bool
+) -> Iterator[tuple[str, Eviction | None]]:
+    programs = _group_containers(pod, is_wordpress=is_wordpress)
+    yield from _list_unknown_data(objects, pod, programs, [*disposable, *(shared or ())])
+    # A sidecar often has the image of its server, and not its volume.
+    reasons = [[_explain_loss(objects, shared, pod, one, c) for c in own] for one, own in programs.items()]
+    if text := ", and ".join(texts[0] for texts in reasons if all(texts)):
+        yield text, None
 
 
 def _group_containers(pod: Item, *, is_wordpress: bool) -> dict[Program, list[Item]]:
@@ -68,7 +85,8 @@ def _list_unknown_data(
     mounts = [mount for one in (*pod["spec"]["containers"], *sidecars) for mount in one.get("volumeMounts", [])]
     fleeting, moving = {}, {}
     for mount in mounts:
-        if mount.get("readOnly") or mount["name"] in judged or SCRATCH.search(mount["mountPath"]):
+        is_scratch = SCRATCH.search(mount["mountPath"]) or SCRATCH_NAME.search(mount.get("subPath") or mount["name"])
+        if mount.get("readOnly") or mount["name"] in judged or is_scratch:
             continue
         source, volume = get_source(pod, mount), read_volume(objects, pod, mount)
         if volume and volume.is_on_each_node and not volume.is_read_only and volume.name not in harmless:

@@ -43,10 +43,14 @@ class ClusterObjects:
         return self.reader.list_all("nodes")
 
     @cached_property
+    def all_pods(self) -> list[Item]:
+        """With those of Jobs, and those that have ended."""
+        return self.reader.list_all("pods")
+
+    @cached_property
     def wanted_pods(self) -> list[Item]:
         """The Pods that should run all the time, with those that have no node yet."""
-        pods = self.reader.list_all("pods")
-        return [pod for pod in pods if not _has_ended(pod) and get_owner(pod).split("/")[1] != "job"]
+        return [pod for pod in self.all_pods if not _has_ended(pod) and get_owner(pod).split("/")[1] != "job"]
 
     @cached_property
     def pods(self) -> list[Item]:
@@ -131,8 +135,8 @@ class ClusterObjects:
             return error
 
     def has_failed(self, version: str, resource: str) -> bool:
-        """Whether the list of a resource outside the core group was refused, or got no answer."""
-        reply = self._replies.get(f"/apis/{version}/{resource}")
+        """Whether the list of a resource was refused, or got no answer."""
+        reply = self._replies.get(f"/api{'s' * ('/' in version)}/{version}/{resource}")
         return isinstance(reply, ClusterUnreadable) and reply.status != HTTPStatus.NOT_FOUND
 
     def describe_unread(self) -> list[str]:
@@ -264,9 +268,8 @@ class ClusterObjects:
 
         def matches(node: Item, term: Item) -> bool:
             values = {**get_labels(node), "metadata.name": get_name(node)}
-            return all(
-                _meets(values, rule) for key in ("matchExpressions", "matchFields") for rule in term.get(key, [])
-            )
+            rules = [*term.get("matchExpressions", []), *term.get("matchFields", [])]
+            return bool(rules) and all(_meets(values, rule) for rule in rules)
 
         terms = selector.get("nodeSelectorTerms")
         return [node for node in self.nodes if any(matches(node, term) for term in terms)] if terms else self.nodes
@@ -304,9 +307,21 @@ def selects(selector: Item, labels: Mapping[str, str]) -> bool:
 
 
 def _meets(labels: Mapping[str, str], rule: Item) -> bool:
-    """Comparisons of numbers count as met."""
-    is_found = labels.get(rule["key"]) in rule["values"] if rule.get("values") else rule["key"] in labels
-    return rule["operator"] in ("Gt", "Lt") or is_found == (rule["operator"] in ("In", "Exists"))
+    value, operator = labels.get(rule["key"]), rule["operator"]
+    if operator in ("Gt", "Lt"):
+        if not (value and re.fullmatch(r"[+-]?\d+", value)):
+            return False
+        return int(value) > int(rule["values"][0]) if operator == "Gt" else int(value) < int(rule["values"][0])
+    is_found = value in rule["values"] if rule.get("values") else value is not None
+    return is_found == (operator in ("In", "Exists"))
+
+
+@once_per_cluster
+def read_namespace_labels(objects: ClusterObjects) -> dict[str, Mapping[str, str]]:
+    """Of each namespace that has a Pod. If namespaces may not be read, only the label with the name is known."""
+    read = {get_name(one): get_labels(one) for one in objects.list_optional("v1", "namespaces", is_needed=False)}
+    names = {*map(get_namespace, objects.all_pods)}
+    return {name: {"kubernetes.io/metadata.name": name, **read.get(name, {})} for name in names}
 
 
 def read_workloads(cluster: ClusterReader) -> dict[str, Item]:

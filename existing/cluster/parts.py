@@ -3,10 +3,13 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from existing.cluster.facts import Part, PartKind, Pods, Unknown, Volume
+from existing.cluster.addresses import is_exposed
+from existing.cluster.annotations import read_members_needed
+from existing.cluster.facts import Part, PartKind, Question, Unknown, Volume
 from existing.cluster.objects import ClusterObjects, get_name, get_owner, list_nodes, once_per_cluster
-from existing.cluster.products.storage import find_product
-from existing.cluster.timing import read_mobility, read_takeover
+from existing.cluster.products.storage import find_product, read_takeover
+from existing.cluster.routes import index_routes
+from existing.cluster.timing import read_mobility
 from existing.cluster.volumes import list_volumes
 from provisioning.clients.kubeconfig import Item
 
@@ -14,14 +17,16 @@ from provisioning.clients.kubeconfig import Item
 class PartCollector:
     """`parts` by their keys, and in `owners` by their workloads. `suspects` are workloads that the site may need.
 
-    `unexamined` has what the cluster does not show, and `unknowns` the machines for which that matters.
+    `unexamined` has what the cluster does not show, and `unknowns` the machines for which that matters. The owner can
+    settle `questions`.
     """
 
     def __init__(self, objects: ClusterObjects) -> None:
         self.objects = objects
         self.parts: dict[str, Part] = {}
         self.owners: dict[str, Part] = {}
-        self.suspects: set[str] = set()
+        self.suspects: dict[str, str] = {}  # with the Service or the workload by which each is known
+        self.questions: list[Question] = []
         self.unexamined: list[str] = []
         self.unknowns: list[Unknown] = []
 
@@ -52,17 +57,21 @@ class PartCollector:
 
     def suspect(self, name: str, pods: Sequence[Item]) -> None:
         """Note that the site may need the Service or the workload `name`."""
-        self.suspects.add(get_owner(pods[0]))
-        self.unexamined.append(f"whether the site needs {name}: {Pods(name=name, nodes=list_nodes(pods))}")
-        self.unknowns += list_possible_losses(self.objects, name)
+        self.suspects[get_owner(pods[0])] = name
 
     def add_pods(self, kind: PartKind, name: str, pods: Sequence[Item], *, needs_majority: bool = False) -> Part:
         """Add Pods that serve together, and whatever stores their volumes."""
         described, volumes = _describe_pods(self.objects, tuple(map(get_name, pods)))
         unknown = "" if pods else f"no Pod of {name} was found"
         fields = {"kind": kind, "name": name, "needs_majority": needs_majority, "unknown": unknown}
+        fields["keeps_unready"] = _keeps_unready(self.objects, name)
         if (part := described.model_copy(update=fields)).key in self.parts:
             return self.parts[part.key]
+        if part.mobility and len(pods) > 1:
+            needed, problem = read_members_needed(self.objects, part.mobility.owner)
+            part = part.model_copy(update={"members_needed": needed})
+            if problem:
+                self.doubt(problem, part.nodes)
         self.add(part)
         if part.mobility:
             self.owners.setdefault(part.mobility.owner, part)
@@ -86,6 +95,15 @@ class PartCollector:
 
 
 @once_per_cluster
+def _keeps_unready(objects: ClusterObjects, name: str) -> bool:
+    """For a Service; or for a workload, by the Services through which visitors reach it."""
+    own = objects.services_of.get(name, [])
+    public = [one for one in own if one in index_routes(objects) or is_exposed(objects.services[one])]
+    services = [name] if name in objects.services else public or (own if len(own) == 1 else [])
+    return any(objects.services[one]["spec"].get("publishNotReadyAddresses") for one in services)
+
+
+@once_per_cluster
 def _describe_pods(objects: ClusterObjects, names: tuple[str, ...]) -> tuple[Part, list[tuple[Volume, ...]]]:
     """Their part, yet without its kind and its name; and the volumes of each."""
     pods = [objects.pods_by_name[name] for name in names]
@@ -102,23 +120,3 @@ def _describe_pods(objects: ClusterObjects, names: tuple[str, ...]) -> tuple[Par
         takeover=read_takeover(objects, pods[0], volumes) if pods else None,
     )
     return part, each
-
-
-@once_per_cluster
-def list_possible_losses(objects: ClusterObjects, name: str) -> list[Unknown]:
-    """For a Service or a workload that a site may need: the machines of all its Pods and of their storage."""
-    backends = objects.groups.get(name) or objects.list_backends(name)
-    pods = [pod for owner in dict.fromkeys(map(get_owner, backends)) for pod in objects.groups[owner]]
-    collector, text = PartCollector(objects), f"whether the site needs {name}"
-    collector.add_pods(PartKind.SERVICE, name, pods)
-    fatal, others, unknowns = {*list_nodes(backends)} if len({*list_nodes(backends)}) == 1 else set(), set(), []
-    for part in collector.parts.values():
-        nodes = part.nodes or tuple(filter(None, [objects.node_names.get(part.address)]))
-        others |= {*nodes}
-        fatal |= {*nodes} if len({*nodes}) == 1 else set()
-        if part.unknown or not (nodes or part.address):
-            unknowns.append(Unknown(text=f"{text}, whose storage may be on any machine", is_minor=True))
-    for machines, is_minor in ((fatal, False), (others - fatal, True)):
-        if machines:
-            unknowns.insert(0, Unknown(text=text, machines=tuple(sorted(machines)), is_minor=is_minor))
-    return unknowns

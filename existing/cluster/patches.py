@@ -23,6 +23,7 @@ class Patcher:
         """Any volume that it can write, unless several Pods are known to share that safely."""
         name, namespace = remove_kind((part.mobility or Mobility()).owner), self.facts.workload.name.partition("/")[0]
         declared = {*self.site.multi_writer_volumes, *self.site.disposable_volumes}
+        declared |= {f"{name}/{volume}" for volume in (part.mobility or Mobility()).shareable_volumes}
         is_site = part.kind in (PartKind.WORKLOAD, PartKind.PROXY) and name.startswith(f"{namespace}/")
         shared = self.facts.wordpress_volumes if is_site else ()
         written = (one for one in part.volumes if not one.is_read_only)
@@ -42,6 +43,8 @@ class Patcher:
         mobility = part.mobility or Mobility()
         owner, ownership = mobility.owner, mobility.ownership
         is_reset = distributions.resets_at_start(self.facts, owner)
+        if mobility.refusal:  # a restart would leave it without a Pod
+            return None
         if self.facts.loses_data(owner) or (replicas and self.explain_single(part)) or (is_reset and not replicas):
             return None
         if ownership.proxy:

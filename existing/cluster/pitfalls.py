@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from environments.site import OwnSite
 from existing.cluster.addresses import read_l2_lease
-from existing.cluster.disruption import list_budgets
+from existing.cluster.disruption import is_lifted_by_operator, list_budgets
 from existing.cluster.facts import PartKind, Remedy, SiteFacts
 from existing.cluster.kubectl import build_patch
 from existing.cluster.objects import ClusterObjects, get_name, has_image
@@ -44,10 +44,9 @@ def _check_mounts(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> I
 
 
 def _check_budgets(objects: ClusterObjects, site: OwnSite) -> Iterator[Remedy]:
-    """Operators such as Longhorn lift their own budgets when a node is cordoned."""
     for budget in list_budgets(objects):
         status, name = budget.get("status", {}), get_name(budget)
-        is_managed = budget["metadata"].get("ownerReferences") or "/instance-manager-" in name
+        is_managed = budget["metadata"].get("ownerReferences") or is_lifted_by_operator(budget)
         if not is_managed and 0 < status.get("expectedPods", 0) <= status.get("desiredHealthy", 0):
             patch = {"spec": {"minAvailable": None, "maxUnavailable": 1}}
             yield Remedy(

@@ -6,10 +6,13 @@ from dataclasses import dataclass
 
 from existing.cluster.objects import (
     ClusterObjects,
+    get_name,
     get_namespace,
+    get_owner,
     list_containers,
     list_volume_sources,
     once_per_cluster,
+    remove_kind,
 )
 from provisioning.clients.kubeconfig import Item
 
@@ -24,6 +27,7 @@ NO_HOST = re.compile(
 STORE = re.compile(r"(?i)(?<![a-z])(db|dsn|jdbc|pg)(?![a-z])|dbhost|pghost|database|postgres|mysql|mariadb|mongo")
 ADDRESS = re.compile(r"(?i)(host(name)?s?|ur[il]s?|dsn|addr(ess)?|endpoints?|servers?|connection_*(string)?)(_file)?$")
 KEYS_ONLY = re.compile(r"(?i)tls|ssl|cert|(?<![a-z])ca(?![a-z])|token|passw|ssh|jwt")  # in the name of a mounted Secret
+NO_PROXY = re.compile(r"(?im)(no[_-]?proxy|non[_.-]?proxy[_.-]?hosts).*$")  # hosts that are only exempt from a proxy
 CONTEXT_MAX = 120  # characters before a host
 
 
@@ -54,6 +58,7 @@ def find_references(
     objects: ClusterObjects, text: str, namespace: str, *, is_in_file: bool = False
 ) -> Iterator[Reference]:
     """A Service of the own namespace may be called `app` or `web`; such a word counts only where a host can stand."""
+    text = NO_PROXY.sub("", text) if "proxy" in text.lower() else text
     for match in HOST.finditer(text):
         host, is_in_url = match[0].rstrip("."), text.endswith("//", 0, match.start())
         is_member = "." in host and objects.find_service(host.partition(".")[2], namespace)
@@ -97,6 +102,27 @@ def has_secret_settings(pod: Item) -> bool:
         "secretRef" in one for container in list_containers(pod) for one in container.get("envFrom", [])
     )
     return has_variables or any(not KEYS_ONLY.search(name) for name in files)
+
+
+def list_secret_names(pod: Item) -> set[str]:
+    """The Secrets from which it gets variables or files."""
+    containers = list_containers(pod)
+    sources = [one.get("secret", {}) for one in list_volume_sources(pod)]
+    sources += [one.get("secretRef", {}) for container in containers for one in container.get("envFrom", [])]
+    sources += [one.get("valueFrom", {}).get("secretKeyRef", {}) for own in containers for one in own.get("env", [])]
+    return {name for one in sources if (name := one.get("secretName") or one.get("name"))}
+
+
+def resolve_members(objects: ClusterObjects, client: str, host: str) -> tuple[str, list[Item] | None]:
+    """As `ClusterObjects.resolve`. A client that names several Pods of a headless Service uses all of these."""
+    namespace = client.partition("/")[0]
+    name, pods = objects.resolve(host, namespace)
+    if not pods or client not in objects.groups or objects.find_service(host, namespace):
+        return name, pods
+    hosts = [one.host for one in list_references(objects, client) if not objects.find_service(one.host, namespace)]
+    named = (objects.resolve(one, namespace) for one in (host, *hosts))
+    members = {get_name(pod): pod for key, own in named if key == name for pod in own or []}
+    return (remove_kind(get_owner(pods[0])), list(members.values())) if len(members) > 1 else (name, pods)
 
 
 def list_named_services(objects: ClusterObjects, owner: str) -> list[str]:

@@ -93,7 +93,7 @@ class SiteSession:
             now = discover(self.site, self.reader, None)
         except SiteUnclear as error:
             raise ClusterUnreadable(str(error)) from error
-        moving = ("parts", "timers", "announcements", "unknowns")
+        moving = ("parts", "timers", "announcements", "unknowns", "possible_needs", "registries", "down", "scheduler")
         return self.facts.model_copy(update={name: getattr(now, name) for name in moving})
 
     @property

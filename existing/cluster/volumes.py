@@ -102,10 +102,20 @@ def _is_attached(objects: ClusterObjects, volume: Volume, source: Item) -> bool:
     return not (volume.server and volume.protocol in ("NFS", "SMB"))
 
 
-def read_node_affinity(objects: ClusterObjects, volume: Volume) -> Item:
-    """The NodeSelector of the nodes that can use it."""
-    source = _find_spec(objects, VOLUMES, volume.bound_to) if volume.bound_to else {}
-    return dict(source.get("nodeAffinity", {}).get("required", {}))
+def list_persistent_volumes(objects: ClusterObjects, pod: Item) -> list[Item]:
+    """Those to which the Pod's claims are bound, as far as they can be listed."""
+    names = [
+        one["persistentVolumeClaim"]["claimName"]
+        for one in pod["spec"].get("volumes", [])
+        if "persistentVolumeClaim" in one
+    ]
+    claims = filter(None, (_index(objects, "v1", CLAIMS).get(f"{get_namespace(pod)}/{name}") for name in names))
+    return list(filter(None, (_index(objects, "v1", VOLUMES).get(one["spec"].get("volumeName", "")) for one in claims)))
+
+
+def is_on_one_node(source: Item) -> bool:
+    """Whether the spec of a PersistentVolume is that of a node's own disk."""
+    return _is_pinned(source) or "local" in source or ("hostPath" in source and "nodeAffinity" in source)
 
 
 def read_attributes(objects: ClusterObjects, volume: Volume) -> dict[str, str]:

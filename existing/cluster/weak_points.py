@@ -140,8 +140,9 @@ def explain_part(part: Part) -> tuple[str, str]:
 
 def _explain_hosts(facts: SiteFacts) -> Iterator[tuple[str, str]]:
     """What stops with a hypervisor, although it can do without any one machine."""
-    single = [part for machine in facts.machines for part in facts.list_lost_parts([machine.name])]
-    for host, machines in group_by_host(facts).items():
+    hosts = group_by_host(facts)
+    single = [part for machine in facts.machines if hosts for part in facts.list_lost_parts([machine.name])]
+    for host, machines in hosts.items():
         if len(machines) == len(facts.machines) > 1:
             yield f"host {host}", f"all machines run on one host, {host}"
         elif lost := [part.name for part in facts.list_lost_parts(machines) if part not in single]:
@@ -152,6 +153,7 @@ def list_unexamined(facts: SiteFacts) -> list[str]:
     """What may hide more weak points."""
     texts = [part.unknown for part in facts.parts if part.unknown != part.flaw]
     texts += [*(risk.text for risk in facts.risks if risk.danger is Danger.UNSEEN), *facts.unexamined]
+    texts += [f"whether the site needs {need.name}: {need.parts[0]}" for need in facts.possible_needs]
     unread = [f"{resource}: {reason}" for resource, reason in facts.unread]
     if unnamed := [one for one in unread if not any(one in text for text in texts)]:
         texts.append(f"what the API did not show ({', '.join(unnamed)})")

@@ -11,7 +11,7 @@ from common.errors import CommandError
 from common.text import escape_line
 from haproof.compare import output
 from haproof.compare.comparison import Comparison, compare_runs
-from haproof.compare.folders import find_runs
+from haproof.compare.folders import find_overview, find_runs
 
 EXIT = {
     Result.SAME: 0,
@@ -38,6 +38,11 @@ def run(
     Raises CommandError. The files then have the error, so that a pipeline does not publish an earlier answer.
     """
     try:
+        earlier, later = find_overview(before), find_overview(after)
+        if earlier and later:
+            return _run_overviews(earlier, later, as_json=as_json, markdown=markdown, junit=junit, show_all=show_all)
+        if earlier or later:
+            raise CommandError(f"{before if earlier else after} is an overview of a cluster; expected two of these")
         comparison = _compare_folders(before, after)
         _write("--markdown", markdown, lambda: output.format_markdown(comparison, show_all=show_all))
         _write("--junit", junit, lambda: output.format_junit(comparison))
@@ -49,6 +54,18 @@ def run(
             _write("--junit", junit, lambda: output.format_junit_error(message))
         raise CommandError(message) from error
     typer.echo(output.format_json(comparison) if as_json else output.format_text(comparison, show_all=show_all))
+    return EXIT[comparison.result]
+
+
+def _run_overviews(
+    before: Path, after: Path, *, as_json: bool, markdown: Path | None, junit: Path | None, show_all: bool
+) -> int:
+    from haproof.compare.overviews import compare_overviews  # it imports the predictions
+
+    comparison = compare_overviews(before, after)
+    _write("--markdown", markdown, lambda: comparison.format_markdown(show_all=show_all))
+    _write("--junit", junit, comparison.format_junit)
+    typer.echo(comparison.format_json() if as_json else comparison.format_text(show_all=show_all))
     return EXIT[comparison.result]
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from certificate import record as certificate_record
 from certificate.output import attestation
 from certificate.output.page import VERDICT
+from certificate.prediction import OVERVIEW_FILE
 from certificate.record import CertificateUnreadable
 from chaos.record import history
 from chaos.record.history import HistoryError
@@ -34,6 +35,17 @@ def find_runs(path: Path) -> list[Run]:
     if runs := list(_walk(folder, set())):
         return runs
     raise RunsUnreadable(f"{path} has no certificate, drill or load test")
+
+
+def find_overview(path: Path) -> Path | None:
+    """The file itself, or the newest overview of a folder that has nothing else."""
+    if path.is_file():
+        return path if path.suffix == ".json" and path.name not in OWN_FILES else None
+    is_out = [one.name for one in path.glob("*") if one.is_dir()] == ["cluster"]
+    patterns = (OVERVIEW_FILE, f"*/{OVERVIEW_FILE}", *[f"cluster/*/{OVERVIEW_FILE}"] * is_out)
+    return max(
+        (file for pattern in patterns for file in path.glob(pattern)), key=lambda one: one.parent.name, default=None
+    )
 
 
 def _walk(folder: Path, seen: set[Path]) -> Iterator[Run]:

@@ -44,20 +44,20 @@ VERDICTS = {
 
 def format_text(comparison: Comparison, *, show_all: bool = False) -> str:
     """The answer, then the figures that differ, what has failed or is in doubt, and the changes."""
-    blocks = [[f"{HEADLINES[comparison.result]}.", *map(_wrap, _summarize(comparison, show_all))]]
+    blocks = [[f"{HEADLINES[comparison.result]}.", *map(wrap_line, _summarize(comparison, show_all))]]
     groups: dict[str, list[Row]] = {}
     for row in _list_shown(comparison, show_all):
         groups.setdefault(_split_name(row)[0], []).append(row)
     table = [f"{'':<{NAME_WIDTH}}{'before':>10}{'after':>10}"] if groups else []
     for group, rows in groups.items():
-        table.append(_wrap(group))
+        table.append(wrap_line(group))
         for row in rows:
-            *first, last = _wrap(_split_name(row)[1], "  ", NAME_WIDTH).splitlines()
+            *first, last = wrap_line(_split_name(row)[1], "  ", NAME_WIDTH).splitlines()
             table += [*first, f"{last:<{NAME_WIDTH}}{_mean(row.before):>10}{_mean(row.after):>10}  {row.result}"]
-            table += [_wrap(row.reason, "    ")] if row.reason else []
+            table += [wrap_line(row.reason, "    ")] if row.reason else []
     blocks.append(table)
     for title, items in _list_sections(comparison, show_all):
-        blocks.append([_wrap(f"{title}:"), *(_wrap(item, "  ") for item in items)])
+        blocks.append([wrap_line(f"{title}:"), *(wrap_line(item, "  ") for item in items)])
     return "\n\n".join("\n".join(lines) for lines in blocks if lines)
 
 
@@ -66,14 +66,14 @@ def format_markdown(comparison: Comparison, *, show_all: bool = False) -> str:
     lines = [f"## haproof: {HEADLINES[comparison.result]}.", " ".join(_summarize(comparison, show_all))]
     if rows := _list_shown(comparison, show_all):
         lines += ["", *_format_table(rows)]
-    for title, items in _list_sections(comparison, show_all, _code):
+    for title, items in _list_sections(comparison, show_all, quote_code):
         lines += ["", f"{title}:", *(f"- {item}" for item in items)]
     return "\n".join(lines)
 
 
 def format_markdown_error(message: str) -> str:
     """In place of a comparison."""
-    return f"## haproof: Error.\nNothing was compared: {_code(message)}"
+    return f"## haproof: Error.\nNothing was compared: {quote_code(message)}"
 
 
 def format_json(comparison: Comparison) -> str:
@@ -181,7 +181,7 @@ def _format_table(rows: Sequence[Row]) -> Iterator[str]:
         effect = row.series and row.series.effect
         difference = f"{effect.difference:+.1f} ± {effect.high - effect.difference:.1f}" if effect else ""
         result = f"**{row.result}**" if row.result is Result.WORSE else f"{row.result}: {row.reason}".rstrip(": ")
-        name = _code(": ".join(_split_name(row))).replace("|", r"\|")
+        name = quote_code(": ".join(_split_name(row))).replace("|", r"\|")
         yield f"| {name} | {_mean(row.before)} | {_mean(row.after)} | {difference} | {result} |"
 
 
@@ -207,12 +207,13 @@ def _join(values: Sequence[str]) -> str:
     return " or ".join(escape_line(value, VALUE_LENGTH_MAX) for value in values)
 
 
-def _wrap(text: str, indent: str = "", width: int = WIDTH) -> str:
+def wrap_line(text: str, indent: str = "", width: int = WIDTH) -> str:
+    """For a terminal, without control characters."""
     wrapper = textwrap.TextWrapper(width, indent, f"{indent}  ", break_on_hyphens=False)
     return wrapper.fill(escape_line(text)) or indent
 
 
-def _code(text: str) -> str:
+def quote_code(text: str) -> str:
     """A code span of CommonMark: its fence is longer than any run of backticks in it."""
     fence = "`" * (1 + max(map(len, re.findall("`+", text)), default=0))
     space = " " * (len(fence) > 1)

@@ -138,7 +138,7 @@ LOSSES = {
 def test_loss_of_what_an_application_needs(name):
     cluster, loss = LOSSES[name]
     assert str((prediction := predict(cluster)).loss) == loss
-    assert bool(prediction.unknowns) == (loss == "unknown")
+    assert bool(prediction.unknowns or prediction.general or prediction.possible) == (loss == "unknown")
     assert bool(prediction.rules) == (loss != "unknown")
 
 

@@ -181,7 +181,7 @@ def test_site_is_recalled_while_its_api_is_down(site, monkeypatch):
     monkeypatch.setattr("provisioning.clients.kube_retry.REPEAT_MAX_S", 0)
     facts = open_site(site.write_file()).facts
     site.api_is_up = lambda: False
-    assert open_site(site.write_file(), recall=True).facts == facts
+    assert open_site(site.write_file(), recall=True).facts.model_dump() == facts.model_dump()
     with pytest.raises(EnvironmentInvalid, match="with 503"):
         open_site(site.write_file())
 

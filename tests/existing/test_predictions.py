@@ -17,7 +17,7 @@ from existing.advice.remedies import Adviser
 from existing.advice.text import format_predictions, format_remedies
 from existing.cluster import neighbours
 from existing.cluster.products import distributions, longhorn
-from existing.cluster.timing import UNREACHABLE
+from existing.cluster.scheduling.nodes import UNREACHABLE
 from existing.cluster.weak_points import list_weak_points
 from tests.support.clusters import DISK, EMPTY_DIR, HOST, LONGHORN, NFS, SampleCluster, k3s, sound
 

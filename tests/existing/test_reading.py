@@ -67,9 +67,9 @@ def check(folder, cluster, *options):
 
 @pytest.mark.parametrize("status", [429, 500, 503, 504, CLOSED])
 def test_one_failure_of_each_read_changes_nothing(site, status):
-    facts = open_site(site.write_file()).facts
+    facts = open_site(site.write_file()).facts.model_dump()
     site.failures = {path: [status] for _, path in site.requests}
-    assert (open_site(site.write_file()).facts, any(site.failures.values())) == (facts, False)
+    assert (open_site(site.write_file()).facts.model_dump(), any(site.failures.values())) == (facts, False)
 
 
 def test_overview_repeats_too(site, tmp_path):
@@ -161,7 +161,9 @@ def test_overview_with_a_failed_read_is_inconclusive(tmp_path, resource):
     answer = json.loads(result.stdout)
     assert (result.exit_code, answer["inconclusive"], resource in str(answer["unexamined"])) == (6, True, True)
     assert all(
-        one["unknown"] or one["kind"] == "down" for row in answer["applications"] for one in row["without"].values()
+        row["unknown"] and (one["may_be_worse"] or one["kind"] == "down")
+        for row in answer["applications"]
+        for one in row["without"].values()
     )
 
 

@@ -100,10 +100,10 @@ AT_ONCE = {"tolerations": [{"operator": "Exists", "tolerationSeconds": 0}], "ter
 # A pattern for what visitors lose; or the least and the most seconds for which the site is down.
 REPORTS = {
     "kyverno/kyverno#4686": (with_webhook(), UNTIL_BACK),
-    "CloudPirates-io/helm-charts#1019": (with_redis(), "unknown whether the site needs apps/redis-master"),
+    "CloudPirates-io/helm-charts#1019": (with_redis(), "unknown down until back, if it needs apps/redis-master"),
     "helm/charts#23514": (with_nfs_provisioner(), UNTIL_BACK),
     "metallb/metallb#733": (with_metallb(), (270, 375)),
-    "k3s-io/klipper-lb#27": (with_klipper(), "unknown whether visitors are sent to this machine"),
+    "k3s-io/klipper-lb#27": (with_klipper(), "unknown to which machine visitors are sent"),
     "kube-vip/kube-vip#997": (with_kube_vip(), f"{UNTIL_BACK}, unless"),
     "longhorn/longhorn#9687": (with_longhorn(), f"{UNTIL_BACK}$"),
     "longhorn/longhorn#2947": (with_longhorn(**DELETE), (330, 480)),
@@ -129,7 +129,9 @@ def test_prediction_agrees_with_the_report(report):
     cluster, expected = REPORTS[report]
     prediction = cluster.survey()["apps/web"].predictions["n3"]
     if isinstance(expected, str):
-        assert re.match(expected, " ".join([str(prediction.loss), *prediction.unknowns]))
+        assert re.match(
+            expected, " ".join([str(prediction.loss), *prediction.list_possibilities(), *prediction.general])
+        )
     else:
         assert expected[0] <= prediction.loss.down_s <= expected[1]
 

@@ -124,7 +124,7 @@ def test_commands_that_need_a_clone_say_so(page: Path) -> None:
 def test_documented_pytest_options_and_markers_exist() -> None:
     known = set(re.findall(r"(?<![\w-])--?[a-zA-Z][a-z-]*", commands_page.read_pytest_help()))
     to_pytest = [row for row in list_commands("haproof") if row[1].arguments[:1] in (("certify",), ("check",))]
-    known |= {"--json", "--kubeconfig"}  # `haproof` takes these itself
+    known |= {"--json", "--kubeconfig", "--namespace", "--fail-on", "--junit"}  # `haproof` takes these itself
     ini = configparser.ConfigParser()
     ini.read(ROOT / "pytest.ini")
     markers = set(re.findall(r"^(\w+):", ini["pytest"]["markers"], re.MULTILINE))

@@ -64,6 +64,7 @@ SUBJECTS = {
     "pipeline": ("haproof/compare/*", "certificate/history/*", "chaos/baseline.py", *FAULTS),
     "ci-jobs": ("nightly/*", "chaos/affected.py", "tests/support/ci_jobs.py"),
     "predictions": EXISTING,
+    "scheduler": ("existing/*", "tests/support/control_plane.py", "tests/support/seeded_clusters.py"),
     "own-files": ("chaos/own/*", "*/own_drills.py", "haproof/launcher.py", "haproof/scenarios.py", "pyproject.toml"),
     "home": (*EXISTING, *FAULTS),
     "remedies": (*EXISTING, *FAULTS),

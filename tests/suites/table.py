@@ -281,6 +281,13 @@ _PARTS = (
         before=(Step("python -m haproof build"),),
     ),
     Part(
+        "scheduler",
+        25,
+        "predict 300 clusters beside a real scheduler",
+        (Step("pytest -s tests/existing/test_real_scheduler.py -m scheduler --seed {SEED}", only_loopback=True),),
+        before=(Step("python -m tests.support.control_plane"),),
+    ),
+    Part(
         "own-files",
         15,
         "the installed package runs an owner's files",
@@ -389,6 +396,7 @@ SUITES = {
     "releases": ("upgrades", "takeover"),
     "existing": ("predictions", "own-files", "home", "remedies"),
     "storage": ("volumes",),
+    "rescheduling": ("scheduler",),
     "wordpress": ("plugins", "new-site", "owner", "shop"),
     "emulator": ("vm", "emulation"),
 }

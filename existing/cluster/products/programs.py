@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 
-from existing.cluster.objects import ClusterObjects, get_image, get_owner, has_image, list_arguments
+from existing.cluster.objects import ClusterObjects, get_image, get_owner, has_image, list_arguments, mentions
 from provisioning.clients.kubeconfig import Item
 
 DATABASE_VARIABLES = ("WORDPRESS_DB_HOST", "WORDPRESS_DATABASE_HOST", "MARIADB_HOST")  # the last two are Bitnami's
@@ -63,6 +63,14 @@ STORES = (
     Program("database", "vaultwarden|uptime-kuma|gitea|forgejo"),
     Program("files", "minio|nextcloud|nfs-server|nfs-provisioner|volume-nfs|ganesha"),
 )
+# Words in the images of programs whose members vote, and of those whose Pods each work alone.
+VOTING = (
+    r"etcd|zookeeper|consul|vault|openbao|rabbitmq|nats|kafka|redpanda|minio|garage|\w*-?sentinel|mongo(db)?|"
+    r"cockroach|yugabyte|elasticsearch|opensearch|cassandra|scylla|couchdb|rqlite|tikv|\w*-?galera"
+)
+MYSQL_VOTING = r"galera|wsrep|xtradb-cluster|group.replication|mysql\.oracle\.com"  # anywhere in a Pod
+SENTINEL_PORT = 26379
+INDEPENDENT = r"prometheus|alertmanager|thanos|memcached|varnish|victoria-metrics|trivy[\w-]*"
 STORE_PORTS = {program.port for program in STORES if program.port}
 
 
@@ -99,6 +107,12 @@ def runs(pod: Item, program: Program) -> bool:
 def is_store(pod: Item) -> bool:
     """Whether it runs a database server that haproof knows."""
     return any(program and program.port for program in map(recognise, pod["spec"]["containers"]))
+
+
+def has_voting_members(pod: Item) -> bool:
+    """Whether it runs a program that is known to need the majority of its Pods."""
+    ports = {one.get("containerPort") for container in pod["spec"]["containers"] for one in container.get("ports", [])}
+    return has_image(pod, VOTING) or SENTINEL_PORT in ports or mentions(pod, MYSQL_VOTING)
 
 
 def keeps_nothing(objects: ClusterObjects, pod: Item, container: Item) -> bool:

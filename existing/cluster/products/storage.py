@@ -31,3 +31,10 @@ PRODUCTS: tuple[StorageProduct, ...] = (longhorn, piraeus, rook)
 def find_product(volume: Volume) -> StorageProduct | None:
     """None if haproof does not know the volume's driver."""
     return next((product for product in PRODUCTS if product.stores(volume)), None)
+
+
+def read_takeover(objects: ClusterObjects, pod: Item, volumes: Sequence[Volume]) -> Takeover | None:
+    """How the storage frees the Pod's attached volumes from a lost node; None unless it frees all of them."""
+    products = [find_product(one) for one in volumes if one.is_attached]
+    takeovers = [product.find_takeover(objects, pod) if product else None for product in products]
+    return takeovers[0] if takeovers and all(takeovers) else None
