@@ -142,6 +142,14 @@ LOSSES = {
         WORST,
     ),
     "each Pending Pod of a DaemonSet has its own node": (with_pending_daemons(), WORST),
+    "preempted under a quota that others wait for": (
+        filled(1, 6, 1000)
+        .app("n1", **asking(2))
+        .workload("b/b", "own", "n3", **HIGH, **asking(6))
+        .workload("apps/c", "own", "n3")
+        .add("resourcequotas", "apps/q", spec={"hard": {"count/pods": "2"}}, status={"used": {"count/pods": "2"}}),
+        "site down for about 33 s, or worse",
+    ),
     "never preempts": (filled(7, 7).app("n3", spec={"priority": 9, "preemptionPolicy": "Never"}, **asking(2)), DOWN),
     "anti-affinity-no-node": (
         homelab().app("n3", spec=with_rule("podAntiAffinity", "b")).workload("apps/b", "own", "n1 n2"),

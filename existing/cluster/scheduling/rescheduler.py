@@ -134,6 +134,7 @@ class _Loss:
         self._cluster, self._layout, self._lost = cluster, cluster.layout, lost
         self._fates: dict[str, Fate] = defaultdict(Fate)
         self._optional = {*cluster.unscheduled}
+        self._full_quotas: dict[str, str] = {}  # by namespace
         self._preemptor = Preemptor(cluster.budgets)
         self._waiting_for: dict[Shape, list[tuple[str, list[Item]]]] = {}  # lost webhooks, with their servers
 
@@ -245,7 +246,7 @@ class _Loss:
             leaving, refused = [shape for shape in old if quotas and shape.namespace == namespace], Counter[Shape]()
             for shape, one in (found for quota in quotas for found in iterate_shortfalls(quota, leaving, own)):
                 fate = self._fates[shape.owner]
-                fate.wait_s = max(fate.wait_s, one.wait_s)
+                fate.wait_s, self._full_quotas[namespace] = max(fate.wait_s, one.wait_s), one.quota
                 if one.refused > refused[shape]:
                     fate.miss(one.refused - refused[shape], f"the quota {one.quota} is used up", Rule.ADMISSION)
                     fate.depends_on_order, refused[shape] = one.depends_on_order, one.refused
@@ -260,6 +261,11 @@ class _Loss:
             fate.missing_max += one.missing_max - one.missing
             fate.preempted, fate.preempted_max = one.preempted, one.preempted_max
             fate.depends_on_order |= one.depends_on_order
+            if one.preempted and (quota := self._full_quotas.get(namespace := owner.partition("/")[0])):
+                # A Pod that the quota has refused may take the share of a victim.
+                fate.doubts.append(f"whether the quota {quota} admits a new Pod")
+                for name, other in self._fates.items():
+                    other.depends_on_order |= other.rule is Rule.ADMISSION and name.startswith(f"{namespace}/")
 
     def _sum_room(self, new: Counter[Shape]) -> dict[str, int]:
         nodes = self._cluster.open_nodes - self._lost
