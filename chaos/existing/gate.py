@@ -60,9 +60,11 @@ class Gate:
         """
         site, facts, absence = self.session.site, self.session.facts, absence or Absence()
         risks = select_open([*self._read_risks(), *self._list_lost_quorums(machines)], site.chaos)
-        elsewhere = [one for one in risks if one.danger is Danger.DATA and not one.concerns([*machines, *peers])]
+        on_other_machines = [
+            one for one in risks if one.danger is Danger.DATA and not one.concerns([*machines, *peers])
+        ]
         risks = [one for one in risks if one.concerns([*machines, *peers])]
-        risks += list_preempted(self._read_facts(), elsewhere, machines) if elsewhere else []
+        risks += list_preempted(self._read_facts(), on_other_machines, machines) if on_other_machines else []
         limit_s = min((absence.compute_limit_s(facts, one) for one in risks if one.eviction), default=math.inf)
         if any(one.eviction for one in risks):
             risks = absence.select_run(site, self._read_facts(), risks, machines)

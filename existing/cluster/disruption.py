@@ -5,11 +5,11 @@ from collections.abc import Callable, Sequence
 
 from existing.cluster.objects import (
     ClusterObjects,
-    get_condition,
     get_labels,
     get_name,
     get_namespace,
     get_owner,
+    is_ready,
     list_nodes,
     selects,
 )
@@ -42,21 +42,23 @@ def list_drain_blockers(
     for budget in (one for one in list_budgets(objects) if not is_lifted_by_operator(one)):
         budgets.setdefault(get_namespace(budget), []).append(budget)
     staying, blockers = Counter[tuple[str, str]](), dict[str, dict[str, None]]()
-    for pod in (one for one in objects.pods if get_namespace(one) in budgets and _is_drained(one)):
+    for pod in (one for one in objects.pods if get_namespace(one) in budgets and is_drained(one)):
         own, (node,) = [one for one in budgets[get_namespace(pod)] if protects(one, pod)], list_nodes([pod])
         for budget in own:
             status, name = budget.get("status", {}), get_name(budget)
             spare = status.get("currentHealthy", status.get("expectedPods", 0)) - status.get("desiredHealthy", 0)
-            is_ready = get_condition(pod, "Ready").get("status") == "True"
-            is_free = not is_ready and (spare >= 0 or budget["spec"].get("unhealthyPodEvictionPolicy") == "AlwaysAllow")
+            is_free = not is_ready(pod) and (
+                spare >= 0 or budget["spec"].get("unhealthyPodEvictionPolicy") == "AlwaysAllow"
+            )
             if len(own) > 1 or (not is_free and staying[node, name] >= status.get("disruptionsAllowed", spare)):
                 blockers.setdefault(node, {})[name] = None
-            # Each Pod that runs again elsewhere allows the next eviction.
+            # Each Pod that runs again on another node allows the next eviction.
             is_local = any(is_on_one_node(one["spec"]) for one in list_persistent_volumes(objects, pod))
-            staying[node, name] += is_ready and (is_local or len(list_destinations(pod)) == 1)
+            staying[node, name] += is_ready(pod) and (is_local or len(list_destinations(pod)) == 1)
     return {node: list(names) for node, names in blockers.items()}
 
 
-def _is_drained(pod: Item) -> bool:
+def is_drained(pod: Item) -> bool:
+    """Whether a drain evicts the Pod. Static Pods and those of a DaemonSet stay."""
     is_static = any(one["kind"] == "Node" for one in pod["metadata"].get("ownerReferences") or [])
     return not is_static and "/daemonset/" not in get_owner(pod)

@@ -6,6 +6,7 @@ from pathlib import PurePosixPath
 
 from environments.site import OwnSite
 from existing.cluster.annotations import DISPOSABLE_VOLUMES, read_words
+from existing.cluster.disruption import is_drained
 from existing.cluster.facts import Danger, Eviction, Risk
 from existing.cluster.objects import ClusterObjects, get_owner, list_containers, list_nodes, remove_kind
 from existing.cluster.products import etcd
@@ -93,10 +94,9 @@ def _list_unknown_data(
             moving[volume.name] = mount["mountPath"]
         elif _ends_with_pod(source) and mount["name"] not in harmless:
             fleeting[mount["name"]] = mount["mountPath"]
-    name, kind = remove_kind(get_owner(pod)), get_owner(pod).split("/")[1]
+    name = remove_kind(get_owner(pod))
     if fleeting:
-        is_static = any(one["kind"] == "Node" for one in pod["metadata"].get("ownerReferences") or [])
-        stays = kind == "daemonset" or is_static
+        stays = not is_drained(pod)
         eviction = Eviction(toleration_s=None if stays else read_toleration_s(pod["spec"]), is_drained=not stays)
         yield f"may keep data in {_list_paths(fleeting)}, lost with its Pod{_advise(name, fleeting)}", eviction
     if moving:

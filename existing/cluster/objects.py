@@ -348,9 +348,9 @@ def list_unready(workloads: Mapping[str, Item]) -> dict[str, str]:
     return unready
 
 
-def is_ready(node: Item) -> bool:
-    """Whether a node is Ready."""
-    return get_condition(node, "Ready").get("status") == "True"
+def is_ready(item: Item) -> bool:
+    """Whether a node or a Pod is Ready."""
+    return get_condition(item, "Ready").get("status") == "True"
 
 
 def is_alive(pod: Item) -> bool:

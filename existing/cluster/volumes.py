@@ -70,15 +70,14 @@ def read_volume(objects: ClusterObjects, pod: Item, mount: Item) -> Volume | Non
     (protocol, server), csi = _find_server(source), source.get("csi", {})
     if csi and not (claim or server):  # an ephemeral volume of a CSI driver
         return None
-    is_pinned, modes = _is_pinned(source), claim.get("accessModes", [])
-    is_on_disk = "local" in source or ("hostPath" in source and "nodeAffinity" in source)
+    is_on_disk, modes = is_on_one_node(source), claim.get("accessModes", [])
     volume = Volume(
         name=name,
         access="ReadWriteMany" if "ReadWriteMany" in modes else next(iter(modes), ""),
         storage_class=claim.get("storageClassName") or "",
         server=server,
         protocol=protocol,
-        is_local=is_pinned or is_on_disk or "hostPath" in source,
+        is_local=is_on_disk or "hostPath" in source,
         is_on_each_node="hostPath" in source and not (is_on_disk or objects.is_pinned(pod)),
         driver=csi.get("driver") or min(source.keys() & BUILT_IN_DRIVERS, default=""),
         handle=csi.get("volumeHandle", ""),

@@ -52,9 +52,9 @@ def serve_cluster(cluster, folder: Path) -> Iterator[Path]:
 
 
 def render_pages() -> dict[Path, str]:
-    overview = survey_cluster(create_home(), Path("/home/me/.kube/config"))
+    overview = survey_cluster(create_home(), Path("~/.kube/config"))
     lines = format_overview(overview, Path("out/cluster/20270104T090000Z/cluster.html"))
-    lines = "\n".join(lines).splitlines()
+    lines = "\n".join(lines).replace(str(Path.home() / ".kube"), "$HOME/.kube").splitlines()
     rows = [f"| {rule} | {rule.statement} | {rule.basis} | {rule.evidence} |" for rule in Rule]
     parts = {
         DOCS.parent / "README.md": "\n".join(["```", *lines[: lines.index("", 2)], "```"]),

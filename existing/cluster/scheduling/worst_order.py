@@ -33,6 +33,7 @@ class WorstOrder:
         start = Step(start.placement, waiting, tuple(shape for shape in start.pending if shape in relevant))
         doubtful = [shape for shape in bounds.doubtful if shape not in self.unscheduled]
         orders, endings = Orders(self.preemptor, self.renew, self.optional, work), list[Ending]()
+        evicted = start.evict(start.waiting)
         try:
             endings += orders.try_all(start)
             is_complete = self.preemptor.is_complete
@@ -40,11 +41,11 @@ class WorstOrder:
             orders.work, is_complete = work, False
             with suppress(TooMuchWork):
                 for shape in doubtful:
-                    if shape in start.evict(start.waiting).pending and not any(shape in one.stuck for one in endings):
+                    if shape in evicted.pending and not any(shape in one.stuck for one in endings):
                         endings.append(orders.starve(start, shape))
         found = self._tally(endings)
         if not is_complete:
-            self._add_bounds(found, bounds, doubtful, start.evict(start.waiting).placement)
+            self._add_bounds(found, bounds, doubtful, evicted.placement)
         return found
 
     def _tally(self, endings: Sequence[Ending]) -> dict[str, Fate]:
