@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from chaos.record.shoppers import NotOrdered
+from tests.support.current_wordpress import build_current_image
 from tests.support.live_plugins import SCRIPTS, PluginSite
 from tests.support.shop import TIMEOUT_S, Product, fill_carts, hold_order, list_orders, order_at_once
 
@@ -116,7 +117,7 @@ class UsesOfPlugins:
 
 @pytest.fixture(scope="module")
 def site(cluster, tmp_path_factory):
-    site = PluginSite.install(cluster, tmp_path_factory.mktemp("real"), "plugins")
+    site = PluginSite.install(cluster, tmp_path_factory.mktemp("real"), "plugins", build_current_image())
     (site.root / "wp-content/mu-plugins").mkdir(exist_ok=True)
     shutil.copy(SCRIPTS / "barrier.php", site.root / "wp-content/mu-plugins")
     for plugin in list_plugins():

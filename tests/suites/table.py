@@ -40,6 +40,7 @@ STOP, DELETE = Step("python -m lab down"), Step("python -m lab down --delete")
 CONTINUED = "python -m pytest -p tests.support.unfinished_run"
 ON_CACHED = "--env cached --chaos cached"
 BUILD_CACHED = Step("python -m haproof build --env cached")
+BUILD_WORDPRESS = Step("python -m tests.support.current_wordpress")
 INTERRUPTIONS = Step("pytest -x tests/target/test_interruptions.py")
 REPAIRS = Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py")
 POWER_CUTS = "tests/target/test_power_cuts_under_load.py"
@@ -344,7 +345,7 @@ _PARTS = (
         "plugins",
         5,
         "a test plugin, and any PLUGINS=FOLDER, on NDB",
-        (Step("python -m lab.mirror build"), Step("pytest tests/plugins", only_loopback=True)),
+        (Step("python -m lab.mirror build"), BUILD_WORDPRESS, Step("pytest tests/plugins", only_loopback=True)),
         exports=WITH_PLUGINS,
     ),
     Part(

@@ -45,9 +45,10 @@ class PluginSite(SiteWithPlugins):
     port: int
 
     @classmethod
-    def install(cls, cluster: LiveNdb, folder: Path, database: str) -> "PluginSite":
+    def install(cls, cluster: LiveNdb, folder: Path, database: str, image: Path | None = None) -> "PluginSite":
+        """Install the WordPress of `image`, by default that of the lab's Debian 12."""
         site = cls(cluster, folder, database, find_free_port())
-        shutil.copytree(build_recipe(WordPress()) / "root/usr/src/wordpress", site.root)
+        shutil.copytree((image or build_recipe(WordPress()) / "root") / "usr/src/wordpress", site.root)
         shutil.copy(SCRIPTS / "wp-config.php", site.root)
         (folder / "php.log").touch()
         cluster.query(f"CREATE DATABASE {database}")

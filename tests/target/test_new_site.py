@@ -4,7 +4,6 @@ Runner and machines share the lab's resolver, which remembers missing names. The
 an empty lab of their own: `make long SUITE=new-site`.
 """
 
-import re
 import socket
 import sys
 from contextlib import ExitStack
@@ -25,13 +24,13 @@ from provisioning.clients.public import PublicHost
 from provisioning.report import WOULD_CHANGE
 from provisioning.session import open_session
 from provisioning.target.releases import find_following, read_containerd
+from tests.support.current_wordpress import SERIES
 from tests.support.live_site import run_process
 from tests.support.owner_file import DEFAULT_STATE, NAME, read_values, write_mirror_file
 from tests.target.test_owner import run, run_init
 from tests.target.test_site_edits import build_during_requests, create_plan, publish_content
 
 pytestmark = [pytest.mark.lab, pytest.mark.owner]
-SERIES = re.findall(r":(\d+\.\d+)", read_values("seed")["wordpress.image"])[0]
 REGISTRY_PORT, PACKAGES_PORT = 5001, 8001
 # The mirror has one containerd. This is the same program, in a package of the next minor version.
 LATER = find_following(".".join(kubernetes_1_36.VERSIONS["containerd"].split(".")[:2]))

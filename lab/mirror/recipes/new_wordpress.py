@@ -95,9 +95,14 @@ def _link_if_missing(source: str, target: str) -> None:
         os.link(source, target)
 
 
-def create_images(series: str) -> MoreImages:
-    """The recipe of a registry that also has `wordpress:SERIES`; reads FOLDER_VARIABLE."""
+def create_recipe(series: str) -> NewWordPress:
+    """The recipe of the image's files with a series such as 7.1; reads FOLDER_VARIABLE."""
     folder = os.environ.get(FOLDER_VARIABLE)
-    wordpress = NewWordPress(series, Path(folder).resolve() if folder else None)
+    return NewWordPress(series, Path(folder).resolve() if folder else None)
+
+
+def create_images(series: str) -> MoreImages:
+    """The recipe of a registry that also has `wordpress:SERIES`."""
+    wordpress = create_recipe(series)
     image = replace(repacking.IMAGES["library/wordpress"], tag=series, base=(wordpress.name, "root"))
     return MoreImages(name="more-images", needs=(kubernetes_1_36.IMAGES, wordpress), images=(image,))
