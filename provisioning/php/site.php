@@ -9,6 +9,7 @@ require_once __DIR__ . '/page-cache.php';
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
 require_once __DIR__ . '/stock.php';
+require_once __DIR__ . '/sessions.php';
 if (is_external()) {
     require_once __DIR__ . '/access.php';
 } else {
