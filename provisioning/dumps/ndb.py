@@ -81,7 +81,7 @@ def _adapt_keys(table: Table, findings: Findings) -> None:
                 "index, and the plugin that searches with it"
             )
         elif reason and not key.is_unique:
-            findings.remarks.append(f"leave out the index {key} of {table.name}: {reason}")
+            kept += _shorten_key(table, key, findings)
         elif reason:
             kept.append(_index_copies(table, key, reason, findings))
         elif key.is_unique and any(part.length for part in key.parts):
@@ -93,6 +93,22 @@ def _adapt_keys(table: Table, findings: Findings) -> None:
         else:
             kept.append(key)
     table.keys = kept
+
+
+def _shorten_key(table: Table, key: Key, findings: Findings) -> list[Key]:
+    """The index on the columns before the first one that NDB cannot index; none if no column is left.
+
+    It keeps its name, also if another index has the same columns: plugins look for the name, and may drop the other.
+    """
+    short, reason = key, ""
+    while obstacle := _explain_key(table, short):
+        short, reason = replace(short, parts=short.parts[:-1]), obstacle
+    if not short.parts:
+        findings.remarks.append(f"leave out the index {key} of {table.name}: {reason}")
+        return []
+    columns = ", ".join(part.column for part in short.parts)
+    findings.remarks.append(f"shorten the index {key} of {table.name} to {columns}: {reason}")
+    return [short]
 
 
 def _index_copies(table: Table, key: Key, reason: str, findings: Findings) -> Key:
@@ -126,7 +142,7 @@ def _index_copies(table: Table, key: Key, reason: str, findings: Findings) -> Ke
 
 
 def _narrow_row(table: Table, findings: Findings) -> None:
-    """Store the widest strings as texts until the row fits. Columns of an index come last, and lose it."""
+    """Store the widest strings as texts until the row fits. Columns of an index come last, and end it."""
 
     def count_row_bytes() -> int:
         hidden_bytes = 0 if table.primary_key else HIDDEN_KEY_BYTES

@@ -111,7 +111,7 @@ function adapt_keys(Table $table, Findings $findings): void
             $findings->problems[] = "the table $table->name has the $key->kind index $key, and NDB has none of this "
                 . 'kind: remove the index, and the plugin that searches with it';
         } elseif ($reason && !$key->is_unique()) {
-            $findings->remarks[] = "leave out the index $key of $table->name: $reason";
+            array_push($kept, ...shorten_key($table, $key, $findings));
         } elseif ($reason) {
             $kept[] = index_copies($table, $key, $reason, $findings);
         } elseif ($key->is_unique() && array_filter(array_column($key->parts, 'length'))) {
@@ -123,6 +123,29 @@ function adapt_keys(Table $table, Findings $findings): void
         }
     }
     $table->keys = $kept;
+}
+
+/**
+ * The index on the columns before the first one that NDB cannot index; none if no column is left.
+ *
+ * It keeps its name, also if another index has the same columns: plugins look for the name, and may drop the other.
+ *
+ * @return Key[]
+ */
+function shorten_key(Table $table, Key $key, Findings $findings): array
+{
+    [$short, $reason] = [clone $key, ''];
+    while ($obstacle = explain_key($table, $short)) {
+        $reason = $obstacle;
+        array_pop($short->parts);
+    }
+    if (!$short->parts) {
+        $findings->remarks[] = "leave out the index $key of $table->name: $reason";
+        return [];
+    }
+    $columns = implode(', ', array_column($short->parts, 'column'));
+    $findings->remarks[] = "shorten the index $key of $table->name to $columns: $reason";
+    return [$short];
 }
 
 /** An invisible column in which MySQL keeps a copy of the first characters of another. */
@@ -179,7 +202,7 @@ function store_as_text(Table $table, Column $column): void
     [$column->type, $column->arguments] = [$size . ($column->type === 'varchar' ? 'text' : 'blob'), ''];
 }
 
-/** Stores the widest strings as texts until the row fits. Columns of an index come last, and lose it. */
+/** Stores the widest strings as texts until the row fits. Columns of an index come last, and end it. */
 function narrow_row(Table $table, Findings $findings): void
 {
     $hidden_bytes = $table->find_primary_key() ? 0 : HIDDEN_KEY_BYTES;

@@ -25,6 +25,22 @@ ADAPTED = [
     ("a int, KEY k ((a + 1))", "`a` int\n)", "does not index expressions"),
     ("a bit(1), KEY k (a)", "`a` bit(1)\n)", "does not index bits"),
     (
+        "a int, b varchar(255), c text, KEY k (a, b(100), c(80))",
+        "  KEY `k` (`a`,`b`(100))\n",
+        "shorten the index k of t to a, b: NDB does not index texts",
+    ),
+    ("a int, b text, c int, KEY k (a, b(9), c)", "  KEY `k` (`a`)\n", "shorten the index k of t to a:"),
+    ("a text, b int, KEY k (a(9), b)", "`b` int\n)", "leave out the index k"),
+    (
+        "a varchar(500), b varchar(500), c text, KEY k (a(9), b(9), c(9))",
+        "KEY `k` (`a`(9))\n",
+        "to a: NDB indexes whole",
+    ),
+    ("a int, KEY k (a, (a + 1))", "KEY `k` (`a`)\n", "to a: NDB does not index expressions"),
+    ("a int, b bit(1), KEY (a, b)", "KEY (`a`)\n", "shorten the index on a, b of t to a: NDB does not index bits"),
+    ("a int, b int AS (a + 1), KEY k (a, b)", "KEY `k` (`a`)\n", "to a: NDB does not index virtual columns"),
+    ("a int, b text, KEY k (a), KEY l (a, b(9))", "KEY `k` (`a`),\n  KEY `l` (`a`)\n", "shorten the index l"),
+    (
         "a text COLLATE utf8mb4_bin, b int, UNIQUE KEY u (b, a(100))",
         "`a_first_100` varchar(100) COLLATE utf8mb4_bin GENERATED ALWAYS AS (left(`a`,100)) STORED INVISIBLE,\n"
         "  UNIQUE KEY `u` (`b`,`a_first_100`)",
@@ -61,6 +77,8 @@ REFUSED = [
     ("a int, KEY k (b)", "no such column"),
     (", ".join(f"c{number} char(255)" for number in range(30)), "rows of up to 30608 bytes"),
 ]
+# A row that is too wide, and whose strings all have an index.
+NARROWED = ", ".join(["a int", *(f"c{number} varchar(700), KEY k{number} (a, c{number})" for number in range(11))])
 
 
 def adapt(definitions: str) -> tuple[str, Findings]:
@@ -84,6 +102,13 @@ def test_table_is_adapted(definitions: str, expected: str, remark: str) -> None:
 def test_adapted_table_stays_as_it_is(definitions: str) -> None:
     sql, _ = adapt(definitions)
     assert adapt(sql[sql.index("(") + 1 : sql.rindex(")")]) == (sql, Findings())
+
+
+def test_index_ends_before_a_column_that_becomes_a_text() -> None:
+    sql, findings = adapt(NARROWED)
+    assert "`c0` text" in sql
+    assert "KEY `k0` (`a`),\n  KEY `k1` (`a`,`c1`)" in sql
+    assert findings.remarks[1:] == ["shorten the index k0 of t to a: NDB does not index texts"]
 
 
 @pytest.mark.parametrize(("definitions", "problem"), REFUSED)

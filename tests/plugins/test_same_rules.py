@@ -12,7 +12,7 @@ from provisioning.dumps.definitions import parse_table
 from provisioning.dumps.findings import Findings
 from provisioning.dumps.tables import BLOB_TYPES, FIXED_BYTES, Table
 from provisioning.dumps.tokens import Tokens
-from tests.dumps.test_dump_tables import ADAPTED, REFUSED
+from tests.dumps.test_dump_tables import ADAPTED, NARROWED, REFUSED
 from tests.support.live_plugins import SCRIPTS
 
 NAMES = ["a", "B", "c d", "ä" * 60, "7"]
@@ -68,7 +68,9 @@ def assert_same_result(adapt_in_php, definition: str) -> None:
     assert sql.replace("(\n'", "(\\n'") + ";\n" == table.render()
 
 
-@pytest.mark.parametrize("definitions", [case[0] for case in ADAPTED + REFUSED], ids=lambda text: text[:60])
+@pytest.mark.parametrize(
+    "definitions", [NARROWED, *(case[0] for case in ADAPTED + REFUSED)], ids=lambda text: text[:60]
+)
 def test_cases_of_the_import(adapt_in_php, definitions: str) -> None:
     assert_same_result(adapt_in_php, f"({definitions}) ENGINE=MyISAM ROW_FORMAT=FIXED CHARSET=utf8mb4")
 
