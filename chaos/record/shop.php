@@ -16,16 +16,22 @@ function haproof_create_product(string $name, int $stock): int
     return $product->save();
 }
 
+/** The shop's own checkout. If guests cannot open that page, a new page has the same block or form. */
+function haproof_find_checkout(string $name): int
+{
+    $page = get_post(wc_get_page_id('checkout'));
+    if ($page?->post_status === 'publish' && get_option('woocommerce_coming_soon') !== 'yes') {
+        return $page->ID;
+    }
+    $content = $page && has_block('woocommerce/checkout', $page) ? $page->post_content : '[woocommerce_checkout]';
+    return wp_insert_post(wp_slash([
+        'post_type' => 'page', 'post_status' => 'publish', 'post_title' => $name, 'post_content' => $content,
+    ]));
+}
+
 function haproof_open_shop(string $prefix, int $stock): array
 {
     $name = fn () => $prefix . bin2hex(random_bytes(8));
-    $checkout = get_post(wc_get_page_id('checkout'));
-    if (!$checkout || !has_shortcode($checkout->post_content, 'woocommerce_checkout')) { // the block needs JavaScript
-        $checkout = wp_insert_post([
-            'post_type' => 'page', 'post_status' => 'publish', 'post_title' => $name(),
-            'post_content' => '[woocommerce_checkout]',
-        ]);
-    }
     $countries = WC()->countries;
     $address = array_key_exists('DE', $countries->get_allowed_countries())
         ? ['country' => 'DE', 'postcode' => '10115']
@@ -36,7 +42,7 @@ function haproof_open_shop(string $prefix, int $stock): array
     return [
         'product' => haproof_create_product($name(), 1000000),
         'scarce_product' => haproof_create_product($name(), $stock),
-        'checkout' => get_permalink($checkout),
+        'checkout' => get_permalink(haproof_find_checkout($name())),
         'address' => array_map('strval', $address),
     ];
 }

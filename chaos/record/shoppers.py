@@ -2,17 +2,19 @@
 
 import hashlib
 import json
-import re
 import secrets
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
+from http import HTTPStatus
 from urllib.parse import urlsplit
 
 import requests
 from pydantic import BaseModel, ConfigDict
 
 from chaos.record.browser import HEADERS, list_files
+from chaos.record.checkout import NotOrdered, Step, fill_cart
 from chaos.record.editor_ports import use_editor_ports
 from chaos.record.history import ORDER, SCARCE, SCARCE_STOCK, WriteResult
 from chaos.timers import EDITOR_TIMEOUT_S
@@ -22,12 +24,6 @@ SHOPPERS = 3
 ORDER_INTERVAL_S, RETRY_AFTER_S = 6.0, 1.0
 WARM_UP_ORDERS, WARM_UP_MAX_S = 12, 60.0
 MAIL_DOMAIN = "example.org"  # it accepts no mail (RFC 7505)
-CUSTOMER = {"first_name": "Drill", "last_name": "haproof", "address_1": "Test 1", "city": "Test", "phone": "030 1"}
-NONCE = re.compile(r'name="(woocommerce-process-checkout-nonce)" value="(\w+)"')
-
-
-class NotOrdered(Exception):
-    """The shop has refused, and says why."""
 
 
 def digest_order(number: int, lines: Sequence[Sequence[int]], *, is_paid: bool = True) -> str:
@@ -35,35 +31,15 @@ def digest_order(number: int, lines: Sequence[Sequence[int]], *, is_paid: bool =
     return hashlib.sha256(json.dumps([number, lines, is_paid]).encode()).hexdigest()
 
 
-def fill_cart(browser: requests.Session, url: str, product: int, checkout: str) -> dict[str, str]:
-    """Add a product, and load the checkout with its files; returns the form's own fields.
-
-    Raises NotOrdered and RequestException.
-    """
-    added = browser.post(f"{url}/?wc-ajax=add_to_cart", {"product_id": product}, timeout=EDITOR_TIMEOUT_S)
-    added.raise_for_status()
-    if added.json().get("error"):
-        raise NotOrdered("the product cannot be added to the cart")
-    page = browser.get(f"{url}{checkout}", timeout=EDITOR_TIMEOUT_S)
-    page.raise_for_status()
-    if not (nonce := NONCE.search(page.text)):
-        raise NotOrdered("the checkout has no form")
-    for file in list_files(urlsplit(url).netloc, checkout, page.content):
-        browser.get(f"{url}{file}", timeout=EDITOR_TIMEOUT_S).raise_for_status()
-    return {nonce[1]: nonce[2], "terms-field": "1", "terms": "on"}
-
-
-def submit_order(browser: requests.Session, url: str, form: Mapping[str, object], billing: Mapping[str, str]) -> int:
-    """Returns the number of the order that the shop has confirmed; raises NotOrdered and RequestException."""
-    fields = {**form, **{f"billing_{name}": value for name, value in {**CUSTOMER, **billing}.items()}}
-    response = browser.post(f"{url}/?wc-ajax=checkout", fields, timeout=EDITOR_TIMEOUT_S)
-    response.raise_for_status()
-    result = response.json()
-    if result["result"] != "success":
-        raise NotOrdered(" ".join(re.sub("<[^>]+>", "", result.get("messages", "")).split()))
-    # An order without payment has its number only in the address of the confirmation.
-    number = result.get("order_id") or re.findall(r"(\d+)/?[?&]key=", result["redirect"])[0]
-    return int(number)
+def send_step(browser: requests.Session, url: str, step: Step) -> bytes:
+    """The `Send` of a browser, which also loads the first files of a page. Raises RequestException."""
+    address = f"{url}{step.path}"
+    response = browser.request(step.method, address, data=step.body, headers=step.headers, timeout=EDITOR_TIMEOUT_S)
+    if step.method == "GET" or response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        response.raise_for_status()
+        for file in list_files(urlsplit(url).netloc, step.path, response.content):
+            browser.get(f"{url}{file}", timeout=EDITOR_TIMEOUT_S).raise_for_status()
+    return response.content
 
 
 class Shoppers(BaseModel):
@@ -130,9 +106,9 @@ class Shoppers(BaseModel):
         digest, failure, started_s = "", None, time.monotonic()
         try:
             with self._open_browser() as browser:
-                form = fill_cart(browser, self.url, product, self.checkout)
+                checkout = fill_cart(partial(send_step, browser, self.url), product, self.checkout)
                 billing = {**self.address, "email": f"{self.prefix}{name}@{MAIL_DOMAIN}"}
-                digest = digest_order(submit_order(browser, self.url, form, billing), [[product, 1]])
+                digest = digest_order(checkout.submit(billing), [[product, 1]])
         except Exception as error:  # noqa: BLE001 - any error is a failed order, and is recorded
             failure = error
         result = WriteResult(

@@ -34,7 +34,7 @@ TIMER = f"""$timer = new class (hrtime(true)) {{
 PLUGIN = """
 add_filter('wp_is_comment_flood', '__return_false', 99);
 add_filter('woocommerce_cod_process_payment_order_status', function ($status) {
-    isset($_POST['card']) && wp_remote_post('http://localhost/wp-includes/version.php');
+    !empty($_COOKIE['card']) && wp_remote_post('http://localhost/wp-includes/version.php');
     return $status;
 });"""
 Request = Callable[[], object]
@@ -95,14 +95,16 @@ def measure_shop(saving: SavingSite, plugin: Path) -> None:
         assert site.php(code).exit_code == 0
     product = Product.create(site, stock=10_000)
 
-    def prepare_order(**fields: object) -> Request:
+    def prepare_order(*, by_card: bool = False, **fields: object) -> Request:
         (customer,) = fill_carts(site, product, 1)
-        return lambda: customer.order(**fields)
+        return lambda: customer.order({"card": int(by_card)}, **fields)
 
     measure(saving, "cart", lambda: lambda: fill_carts(site, product, 1))
     measure(saving, "order", prepare_order)
-    measure(saving, "order with a payment call", lambda: prepare_order(card=1))
-    measure(saving, "order with a payment call and a new account", lambda: prepare_order(card=1, createaccount=1))
+    measure(saving, "order with a payment call", lambda: prepare_order(by_card=True))
+    measure(
+        saving, "order with a payment call and a new account", lambda: prepare_order(by_card=True, create_account=True)
+    )
 
 
 def main() -> None:

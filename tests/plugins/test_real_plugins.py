@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.record.shoppers import NotOrdered
+from chaos.record.checkout import NotOrdered
 from tests.support.current_wordpress import build_current_image
 from tests.support.live_plugins import SCRIPTS, PluginSite
 from tests.support.shop import TIMEOUT_S, Product, fill_carts, hold_order, list_orders, order_at_once

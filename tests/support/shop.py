@@ -4,9 +4,11 @@ import secrets
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from urllib.parse import urlsplit
 
-from chaos.record.shoppers import NotOrdered, fill_cart, submit_order
+from chaos.record.checkout import NotOrdered, fill_cart
+from chaos.record.shoppers import send_step
 from common.poll import poll
 from load.workers.visit import path_of
 
@@ -39,13 +41,14 @@ class Customer:
 
     def fill_cart(self) -> None:
         self.browser = self.site.open_browser()
-        self.form = fill_cart(self.browser, self.site.url, self.product.id, self.product.checkout)
+        send = partial(send_step, self.browser, self.site.url)
+        self.checkout = fill_cart(send, self.product.id, self.product.checkout)
 
-    def order(self, **fields) -> int:
-        """Returns the number of the order that the shop has confirmed."""
-        form = self.form | {"payment_method": "cod"} | fields
+    def order(self, cookies=None, **fields) -> int:
+        """Returns the number of the order that the shop has confirmed. `cookies` control the tests' plugins."""
         with self.browser:
-            return submit_order(self.browser, self.site.url, form, ADDRESS | {"email": self.email})
+            self.browser.cookies.update({name: str(value) for name, value in (cookies or {}).items()})
+            return self.checkout.submit(ADDRESS | {"email": self.email}, payment_method="cod", **fields)
 
 
 def fill_carts(site, product: Product, count: int) -> list[Customer]:
@@ -64,7 +67,7 @@ def order_at_once(site, product: Product, count: int) -> list[int]:
         orders = []
         # One after the other: else one process of PHP's web server may accept two of them.
         for customer in customers:
-            orders.append(pool.submit(customer.order, round=product.id, customers=count))
+            orders.append(pool.submit(customer.order, {"round": product.id, "customers": count}))
             poll("an order", lambda: len(site.query(arrivals)) == len(orders), timeout_s=50, interval_s=0.3)
     return [order.result() for order in orders if not isinstance(order.exception(), NotOrdered)]
 
@@ -74,7 +77,7 @@ def hold_order(customer: Customer, hook: str, priority: int):
     """The customer's order waits at a hook of WooCommerce, which needs barrier.php. Yields the future of its number."""
     held = "FROM wp_options WHERE option_name = 'held_order'"
     with ThreadPoolExecutor() as pool:
-        order = pool.submit(customer.order, hold_at=hook, priority=priority)
+        order = pool.submit(customer.order, {"hold_at": hook, "priority": priority})
         try:
             poll("a held order", lambda: bool(customer.site.query(f"SELECT 1 {held}")), timeout_s=50, interval_s=0.3)
             yield order
@@ -84,11 +87,5 @@ def hold_order(customer: Customer, hook: str, priority: int):
 
 def list_orders(site, product: Product) -> list[tuple[int, str]]:
     """Number and address of each order that waits for its delivery, once for each of its lines with the product."""
-    rows = site.query(f"""
-        SELECT ID, email.meta_value FROM wp_posts
-        JOIN wp_postmeta email ON email.post_id = ID AND email.meta_key = '_billing_email'
-        JOIN wp_postmeta total ON total.post_id = ID AND total.meta_key = '_order_total' AND total.meta_value = 3
-        JOIN wp_woocommerce_order_items ON order_id = ID
-        JOIN wp_woocommerce_order_itemmeta item USING (order_item_id)
-        WHERE post_status = 'wc-processing' AND item.meta_key = '_product_id' AND item.meta_value = '{product.id}'""")
+    rows = site.run("orders", product.id)
     return sorted((int(number), email) for number, email in rows)
