@@ -58,7 +58,9 @@ class Checkout:
         headers = {"Content-Type": "application/json", "Accept": "application/json", "Nonce": nonce[1].decode()}
         result = _call(self.send, Step(name, "POST", path, json.dumps(fields).encode(), headers))
         if "code" in result:
-            raise NotOrdered(_remove_markup(result["message"]))
+            reasons = (result.get("data") or {}).get("params")  # of an invalid address
+            details = reasons.values() if isinstance(reasons, dict) else ()
+            raise NotOrdered(_remove_markup("; ".join([result["message"], *details])))
         return result
 
     def _submit_form(self, nonce: str, billing: Mapping[str, str], fields: Mapping[str, object]) -> int:

@@ -34,7 +34,7 @@ function haproof_open_shop(string $prefix, int $stock): array
     $name = fn () => $prefix . bin2hex(random_bytes(8));
     $countries = WC()->countries;
     $address = array_key_exists('DE', $countries->get_allowed_countries())
-        ? ['country' => 'DE', 'postcode' => '10115']
+        ? ['country' => 'DE', 'state' => '', 'postcode' => '10115']
         : [
             'country' => $countries->get_base_country(), 'state' => $countries->get_base_state(),
             'postcode' => $countries->get_base_postcode(),

@@ -50,6 +50,7 @@ def test_classic_form_is_used_although_the_page_has_a_block_for_the_cart():
     ("page", "result", "error", "message"),
     [
         (PRETTY, {"code": "no_stock", "message": "&quot;Plums&quot; is gone"}, NotOrdered, '^"Plums" is gone$'),
+        (PRETTY, {"code": "x", "message": "Invalid", "data": {"params": {"a": "No ZIP"}}}, NotOrdered, "d; No ZIP"),
         (PRETTY, PAID | {"payment_result": {"payment_status": "failure"}}, NotOrdered, "status 'failure'"),
         (FORM, {"result": "failure", "messages": "<li>No\n stock</li>"}, NotOrdered, "^No stock$"),
         ("Coming soon", PAID, NotOrdered, "neither the checkout block nor a form"),
