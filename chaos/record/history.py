@@ -98,7 +98,7 @@ class WriteResult(Event):
     """One write: its name, its content's digest, and whether it was acknowledged.
 
     `machine` is the SQL node, for a row that was not sent to the database's usual address.
-    `shopper` has placed an order.
+    `shopper` has placed an order, whose requests began at the times in `steps_s`.
     """
 
     kind: Literal["write"] = "write"
@@ -111,6 +111,7 @@ class WriteResult(Event):
     error: str = ""
     machine: str = ""
     shopper: str = ""
+    steps_s: dict[str, float] = {}
 
     @property
     def as_probe(self) -> ProbeResult:

@@ -6,7 +6,6 @@ import secrets
 import threading
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
@@ -104,9 +103,15 @@ class Shoppers(BaseModel):
         """The result, and whether the shop has refused the order."""
         name, product = SCARCE * is_scarce + secrets.token_hex(8), self.scarce_product if is_scarce else self.product
         digest, failure, started_s = "", None, time.monotonic()
+        steps_s: dict[str, float] = {}
+
+        def send(step: Step) -> bytes:
+            steps_s[step.name] = time.monotonic()
+            return send_step(browser, self.url, step)
+
         try:
             with self._open_browser() as browser:
-                checkout = fill_cart(partial(send_step, browser, self.url), product, self.checkout)
+                checkout = fill_cart(send, product, self.checkout)
                 billing = {**self.address, "email": f"{self.prefix}{name}@{MAIL_DOMAIN}"}
                 digest = digest_order(checkout.submit(billing), [[product, 1]])
         except Exception as error:  # noqa: BLE001 - any error is a failed order, and is recorded
@@ -120,5 +125,6 @@ class Shoppers(BaseModel):
             ended_s=time.monotonic(),
             error=f"{type(failure).__name__}: {failure}" if failure else "",
             shopper=shopper,
+            steps_s=steps_s,
         )
         return result, isinstance(failure, NotOrdered)

@@ -154,4 +154,5 @@ def test_shopper_tries_again_and_takes_another_product_when_one_is_sold_out():
         plan.shop(1, record, stop)
     assert carts == ["1", "2", "1"]
     assert submissions == [f"p-{attempts[at].name}@example.org" for at in (0, 2)]
+    assert [len(attempt.steps_s) for attempt in attempts] == [3, 1, 3]
     assert attempts[2].digest == digest_order(77, [[1, 1]])
