@@ -8,6 +8,7 @@ require_once __DIR__ . '/saving.php'; // first, so that its output buffer is the
 require_once __DIR__ . '/page-cache.php';
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
+require_once __DIR__ . '/coupons.php';
 require_once __DIR__ . '/stock.php';
 require_once __DIR__ . '/sessions.php';
 if (is_external()) {

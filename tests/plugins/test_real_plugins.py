@@ -3,7 +3,6 @@
 import os
 import re
 import secrets
-import shutil
 from pathlib import Path
 
 import pytest
@@ -38,7 +37,7 @@ class UsesOfPlugins:
     def test_woocommerce_stores_orders(self, site) -> None:
         require_plugin("woocommerce")
         product = Product.create(site, stock=5)
-        orders = order_at_once(site, product, 3)
+        orders = order_at_once(fill_carts(site, product, 3))
         assert (len(orders), product.read_stock(site)) == (3, 2)
         assert sorted(orders) == [number for number, _ in list_orders(site, product)]
 
@@ -46,7 +45,18 @@ class UsesOfPlugins:
     def test_woocommerce_sells_the_last_item_once(self, site, round_number: int) -> None:
         require_plugin("woocommerce")
         product = Product.create(site, stock=1)
-        assert (len(order_at_once(site, product, 2)), product.read_stock(site)) == (1, 0)
+        assert (len(order_at_once(fill_carts(site, product, 2))), product.read_stock(site)) == (1, 0)
+
+    @pytest.mark.parametrize("limit", ["usage_limit", "usage_limit_per_user"])
+    @pytest.mark.parametrize("uses", [1, 2])
+    def test_woocommerce_keeps_a_coupon_within_its_limit(self, site, limit: str, uses: int) -> None:
+        require_plugin("woocommerce")
+        product, code = Product.create(site, stock=10), site.run("coupon", {limit: uses})
+        customers = fill_carts(site, product, 3)
+        for customer in customers:
+            customer.email = customers[0].email
+            customer.checkout.call_api("coupon", "cart/apply-coupon", code=code)
+        assert len(order_at_once(customers)) == len(list_orders(site, product)) == uses
 
     def test_woocommerce_holds_a_paid_item_until_its_stock_is_reduced(self, site) -> None:
         require_plugin("woocommerce")
@@ -118,11 +128,7 @@ class UsesOfPlugins:
 @pytest.fixture(scope="module")
 def site(cluster, tmp_path_factory):
     site = PluginSite.install(cluster, tmp_path_factory.mktemp("real"), "plugins", build_current_image())
-    (site.root / "wp-content/mu-plugins").mkdir(exist_ok=True)
-    shutil.copy(SCRIPTS / "barrier.php", site.root / "wp-content/mu-plugins")
-    for plugin in list_plugins():
-        shutil.copytree(plugin, site.root / "wp-content/plugins" / plugin.name, dirs_exist_ok=True)
-        assert site.run("activate", plugin.name) is None, plugin.name
+    site.add_plugins(list_plugins(), [SCRIPTS / "barrier.php"])
     with site.serving(), site.open_browser() as browser:
         site.log_in(browser)
         for path in FIRST_PAGES:

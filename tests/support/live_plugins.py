@@ -55,6 +55,15 @@ class PluginSite(SiteWithPlugins):
         site.run("install", PASSWORD)
         return site
 
+    def add_plugins(self, folders: list[Path], must_use: list[Path]) -> None:
+        """Copy and activate plugins."""
+        (self.root / "wp-content/mu-plugins").mkdir(exist_ok=True)
+        for file in must_use:
+            shutil.copy(file, self.root / "wp-content/mu-plugins")
+        for folder in folders:
+            shutil.copytree(folder, self.root / "wp-content/plugins" / folder.name, dirs_exist_ok=True)
+            assert self.run("activate", folder.name) is None, folder.name
+
     @property
     def root(self) -> Path:
         return self.folder / "html"

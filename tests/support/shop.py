@@ -12,7 +12,7 @@ from chaos.record.shoppers import send_step
 from common.poll import poll
 from load.workers.visit import path_of
 
-ADDRESS = {"country": "DE", "postcode": "10115"}
+ADDRESS = {"country": "DE", "state": "", "postcode": "10115"}
 TIMEOUT_S = 100  # as Cloudflare's
 
 
@@ -59,16 +59,22 @@ def fill_carts(site, product: Product, count: int) -> list[Customer]:
     return customers
 
 
-def order_at_once(site, product: Product, count: int) -> list[int]:
-    """`count` customers order at the same moment, which needs barrier.php. Returns the confirmed orders."""
-    customers = fill_carts(site, product, count)
+def order_at_once(customers: list[Customer]) -> list[int]:
+    """The customers order at the same moment, which needs barrier.php. Returns the confirmed orders."""
+    site, product, count = customers[0].site, customers[0].product, len(customers)
     arrivals = f"SELECT 1 FROM wp_options WHERE option_name LIKE 'barrier\\_{product.id}\\_%'"
+    orders = []
+
+    def has_arrived() -> bool:
+        is_done, is_there = orders[-1].done(), len(site.query(arrivals)) == len(orders)
+        assert is_there or not is_done, f"an order has ended before its reservation: {orders[-1].result()}"
+        return is_there
+
     with ThreadPoolExecutor(count) as pool:
-        orders = []
         # One after the other: else one process of PHP's web server may accept two of them.
         for customer in customers:
             orders.append(pool.submit(customer.order, {"round": product.id, "customers": count}))
-            poll("an order", lambda: len(site.query(arrivals)) == len(orders), timeout_s=50, interval_s=0.3)
+            poll("an order", has_arrived, timeout_s=50, interval_s=0.3)
     return [order.result() for order in orders if not isinstance(order.exception(), NotOrdered)]
 
 

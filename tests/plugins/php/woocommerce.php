@@ -2,6 +2,7 @@
 /** Saves a product with the given stock, which customers can order without paying; returns it and the checkout. */
 
 [$stock] = $arguments;
+update_option('woocommerce_coming_soon', 'no');
 update_option('woocommerce_cod_settings', ['enabled' => 'yes', 'enable_for_virtual' => 'yes']);
 $product = new WC_Product_Simple();
 $product->set_props([
