@@ -12,6 +12,7 @@ from common.poll import poll
 from environments.roles import Role
 from lab.edge.imap import ImapServer
 from lab.paths import Paths
+from provisioning.actions.addons import replace_pods
 from provisioning.actions.site import NAMESPACE, create_private_route, site_pods
 from provisioning.clients.pods import execute
 from provisioning.clients.public import PublicHost
@@ -19,6 +20,8 @@ from provisioning.clients.wordpress import WordPressClient
 from provisioning.nas.jobs import on_files
 from provisioning.session import Session
 from steps.site.wordpress import AS_SITE, FILES
+from tests.support.current_wordpress import SERIES, build_current_image
+from tests.support.live_lab import wait_until_healthy
 from tests.support.live_plugins import SCRIPTS, SiteWithPlugins
 
 SCRIPTS_ON_SITE = ".haproof-tests"  # Apache serves no hidden folder
@@ -81,9 +84,24 @@ class LabSite(SiteWithPlugins):
         archive = ("tar", "-C", str(source), "--exclude=.git", "-cf", "-", "--", *names)
         self.session.shell.pipe(archive, environment.with_role(Role.NFS)[0], script, timeout_s=TIMEOUT_S)
 
+    def update_wordpress(self) -> None:
+        """Replace WordPress by the release that `init` names, as an owner does by hand."""
+        core, cluster = build_current_image() / "usr/src/wordpress", self.session.cluster
+        names = ["wp-admin", "wp-includes", *(file.name for file in core.glob("*.php") if "config" not in file.name)]
+        environment = self.session.environment
+        remove = f"cd {shlex.quote(environment.nfs.export)} && rm -rf -- {shlex.join(names)}"
+        self.session.shell.check(environment.with_role(Role.NFS)[0], on_files(remove), timeout_s=TIMEOUT_S)
+        self.copy(core, names, ".")
+        replace_pods(cluster.core, site_pods(cluster))
+        wait_until_healthy(self.session, TIMEOUT_S)
+        requests.get(f"{self.vip_url}/wp-admin/upgrade.php?step=1", timeout=TIMEOUT_S).raise_for_status()
+
     def install(self, plugins: list[Path]) -> None:
-        """Copy the plugins, and activate each with the request that the administration sends."""
+        """Update WordPress, copy the plugins, and activate each with the request that the administration sends."""
         self.copy(SCRIPTS, ["."], SCRIPTS_ON_SITE)
+        if not self.run("version").startswith(SERIES):
+            self.update_wordpress()
+        assert self.run("version").startswith(SERIES)
         self.copy(SCRIPTS, ["barrier.php", "no-firewall.php"], "wp-content/mu-plugins")
         self.copy(plugins[0].parent, [plugin.name for plugin in plugins], "wp-content/plugins")
         administrator = self.log_in(requests.Session())
