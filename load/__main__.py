@@ -1,7 +1,9 @@
 """`haproof load`: send load to a site, find its capacity, and write reports."""
 
 import shlex
+import shutil
 import sys
+import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import dropwhile
@@ -36,7 +38,9 @@ Contact = Annotated[
 Workers = Annotated[int, typer.Option(min=1, help="Worker processes on this machine.")]
 Visits = Annotated[
     str,
-    typer.Option(help="Replaces load.weights; comma-separated: page, read, search, comment, edit, publish, upload."),
+    typer.Option(
+        help="Replaces load.weights; comma-separated: page, read, search, comment, order, edit, publish, upload."
+    ),
 ]
 LocustfilePath = Annotated[
     Path | None, typer.Option(metavar="FILE", help="Your own locustfile: its users are the visits (docs/load.md).")
@@ -175,6 +179,8 @@ def run_once(
         figures += f", {summary.hit_ratio:.0%} from the page cache"
     for warning in report.list_warnings(header, summary):
         console.print(warning)
+    if orders := report.describe_orders(summary):
+        console.print(orders)
     console.print(f"{verdict}; {figures}\n{folder / report.PAGE}")
     if as_json:
         typer.echo((folder / report.DATA).read_text(), nl=False)
@@ -183,7 +189,9 @@ def run_once(
 
 @app.command("capacity")
 def find_capacity(
-    start: Annotated[float, typer.Option(help="Arrivals per second in the first trial.")] = 4.0,
+    start: Annotated[
+        float | None, typer.Option(help="Arrivals per second in the first trial (default: 4; fewer with orders).")
+    ] = None,
     duration: Annotated[float, typer.Option(help="Seconds per short trial; longer if its visits need that.")] = 20.0,
     to: To = "vip",
     env: Env = DEFAULT_ENV,
@@ -204,6 +212,9 @@ def find_capacity(
     access_log: AccessLogs = None,
     more_files: MoreFiles = None,
     log_host: LogHosts = None,
+    orders: Annotated[
+        bool, typer.Option("--orders", help="How many orders an hour? Each visitor orders (needs wordpress.test_shop).")
+    ] = False,
 ) -> None:
     """Find the highest rate that meets load.objective for minutes, and say what limits it.
 
@@ -218,6 +229,8 @@ def find_capacity(
     from certificate.output.evidence import make_private
     from load import campaign
 
+    if orders and (visits or locustfile or access_log):
+        raise CommandError("--orders takes the place of --visits, --locustfile and --access-log: give only one of them")
     console = Console(stderr=True, highlight=False, soft_wrap=True, markup=False, emoji=False)
     options = campaign.RunOptions(
         _command(),
@@ -225,7 +238,7 @@ def find_capacity(
         to,
         chaos,
         workers,
-        visits,
+        "order" if orders else visits,
         out,
         contact=contact,
         dry_run=dry_run,
@@ -256,6 +269,14 @@ def _capacity_exit_code(result: "CapacityResult") -> int:
     return _exit_code(invalid=bool(result.incomplete), missed=without_capacity or is_bad)
 
 
+def _fit_terminal(text: str) -> str:
+    """Break long lines between words; programs that read the output get whole lines."""
+    if not (sys.stdout.isatty() and sys.stderr.isatty()):
+        return text
+    width = shutil.get_terminal_size().columns
+    return "\n".join(textwrap.fill(line, width, subsequent_indent="  ") for line in text.splitlines())
+
+
 def _report_capacity(folder: Path, say: Callable[[str], None]) -> "CapacityResult":
     """Write the report of a capacity search, and print its results."""
     from load.capacity import report as capacity_report
@@ -265,9 +286,9 @@ def _report_capacity(folder: Path, say: Callable[[str], None]) -> "CapacityResul
     result = capacity_report.write(folder)
     if result.healthy and result.healthy.has_result:
         for answer in answer_questions(result):
-            say(f"{answer.question}\n  {answer.text}")
+            say(_fit_terminal(f"{answer.question}\n  {answer.text}"))
     for row in capacity_report.summarize_conditions(result):
-        say(capacity_report.describe_capacity(row))
+        say(_fit_terminal(capacity_report.describe_capacity(row)))
     if warning := capacity_report.describe_unfinished(result):
         say(warning)
     say(str(folder / report.PAGE))
@@ -305,6 +326,8 @@ def report_again(folder: Annotated[Path, typer.Argument(help="Of a load test or 
             raise typer.Exit(_capacity_exit_code(_report_capacity(folder, typer.echo)))
         summary = report.write(folder)
         verdict = report.describe_result(read_header(folder), summary)
+    if orders := report.describe_orders(summary):
+        typer.echo(orders)
     typer.echo(f"{verdict}; {report.describe_p95(summary)}, {summary.requests} requests; {folder / report.PAGE}")
     raise typer.Exit(_exit_code(invalid=bool(summary.invalid_reason), missed=verdict.startswith(report.MISSED)))
 

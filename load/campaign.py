@@ -4,8 +4,8 @@ Not part of `__main__`, because `load report` needs no target and should not wai
 """
 
 import time
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
@@ -30,7 +30,7 @@ from existing.cluster.session import AnySession, SiteSession, open_site
 from load.access_log import AccessLog, read_access_log
 from load.brake import FAULT_PATIENCE_S, OVERLOAD_PATIENCE_S
 from load.capacity.result import NO_FAULT, CapacityResult
-from load.capacity.search import DECISIVE, HOLD_S, RATE_MAX, RATE_MIN, WARM_UP_S, Schedule
+from load.capacity.search import DECISIVE, HOLD_S, ORDER_RATE_MIN, RATE_MAX, RATE_MIN, WARM_UP_S, Schedule
 from load.capacity.traffic import Traffic
 from load.capacity.trials import GeneratorLimit, InvalidTrial, Trials
 from load.disruptions import CONDITIONS, HEALTHY_TIMEOUT_S, RollingUpdate, keep_condition
@@ -55,15 +55,17 @@ from load.run import (
     resolve_target,
     run,
 )
+from load.shop import check_shop, open_shop
 from load.workers.arrivals import Segment, Shape, build_segments, compute_arrivals, duration_s
 from load.workers.visit import find_assets
-from provisioning.action import ActionFailed
 from provisioning.clients.kubernetes import UNAVAILABLE
 from provisioning.session import EXPECTED_ERRORS as TARGET_ERRORS
 from provisioning.session import Session, open_session
 
 MARK = f"{PREFIX}load-"  # load's posts and files are removed by the same mark as those of drills
 READ_RATE_MAX = 10.0  # visitors per second without permission; more could overload a site
+START, ORDER_START = 4.0, 0.5  # visitors, and orders, per second in the first trial at most
+SITE_BACK_S = 60  # for a shop to work off its queue before the clean-up
 STEPS_USUAL, HOLDS_USUAL = 10, 2  # numbers of short and long trials in a capacity search
 TRIAL_OVERHEAD_S = 8  # to start the generator, end the last visits and clean up
 # Errors that prevent a load test or invalidate its result; each message says what to do.
@@ -171,6 +173,15 @@ class RunOptions:
                 f"{refusal}; give its owner a contact: --contact, or load.contact in the environment file"
             )
 
+    def _require_test_shop(self, environment: Environment) -> None:
+        if not environment.wordpress.test_shop:
+            raise LoadNotStarted(
+                f"orders are placed only in a test shop: set wordpress.test_shop = true if {environment.name} is one, "
+                "and never for a real shop"
+            )
+        if self.to not in OWN_SITE:
+            raise LoadNotStarted("orders are placed only in the environment's own shop: use --to vip or --to public")
+
     def plan(self, session: AnySession, segments: Sequence[Segment], seed: int | None) -> Plan:
         """The plan of a run; raises LoadNotStarted if the options do not fit together."""
         environment = session.environment
@@ -189,6 +200,8 @@ class RunOptions:
                     f"haproof cannot remove what these visits write on an existing site: {', '.join(writing)}; use "
                     "page, read and search, or a --locustfile"
                 )
+            if built and weights.get(Visit.ORDER):
+                self._require_test_shop(built)
             log_in = any(weights.get(visit) for visit in LOGGED_IN)
             if log_in and self.to not in OWN_SITE:
                 raise LoadNotStarted(
@@ -297,14 +310,13 @@ def run_load_test(
     if update or plan.peak_rate > READ_RATE_MAX:
         plan = plan.model_copy(update={"patience_s": FAULT_PATIENCE_S if update else OVERLOAD_PATIENCE_S})
     # The clean-up removes everything that drills have marked, so no drill may run at the same time.
-    with session.locked("load"):
-        plan = _inspect_site(session, options, plan)
+    with session.locked("load"), _prepare_site(session, options, plan, say) as plan:
         return folder, _run_and_report(session, options, plan, folder, say, listen_at, update)
 
 
 def search_capacity(
     options: RunOptions,
-    start: float,
+    start: float | None,
     trial_s: float,
     seed: int,
     say: Callable[[str], None],
@@ -314,13 +326,12 @@ def search_capacity(
 ) -> Path | None:
     """Find the highest rate that meets the objective. Raises EXPECTED_ERRORS before anything is sent.
 
-    `start` is the first rate in visitors per second, `trial_s` the length of short trials, and `hold_s` that of long
-    ones. With `degraded`, the search is repeated with a worker, then with a data node, powered off. With a page cache,
-    the healthy site is searched for each kind of `Traffic`. Returns the results' folder; None after a dry run.
+    `start` is the first rate in visitors per second, by default one that suits the visits. `trial_s` is the length of
+    short trials, and `hold_s` that of long ones. With `degraded`, the search is repeated with a worker, then with a
+    data node, powered off. With a page cache, the healthy site is searched for each kind of `Traffic`, unless all
+    visitors order. Returns the results' folder; None after a dry run.
     """
-    build_segments(Shape.CONSTANT, start, trial_s)  # raises ValueError for an invalid rate or duration
-    if not RATE_MIN <= start <= RATE_MAX:
-        raise LoadNotStarted(f"expected a --start from {RATE_MIN:g}/s to {RATE_MAX:g}/s, got {start:g}/s")
+    build_segments(Shape.CONSTANT, START if start is None else start, trial_s)  # raises ValueError if one is invalid
     session = _open_target(options)
     if degraded:
         _require_built(session, "--degraded")
@@ -333,14 +344,20 @@ def search_capacity(
     _require_ceiling(session)
     conditions = tuple(CONDITIONS) if degraded else (NO_FAULT,)
     rate_max = min(settings.rate_max or RATE_MAX, RATE_MAX)
-    start = min(start, rate_max)
 
     def create_trial_plan(rate: float, number: int, seconds: float) -> Plan:
         return options.plan(session, build_segments(Shape.CONSTANT, rate, seconds), seed + number)
 
+    share = create_trial_plan(START, 0, trial_s).order_share
+    rate_min = ORDER_RATE_MIN if share else RATE_MIN
+    if start is None:
+        start = min(START, ORDER_START / share) if share else START
+    if not rate_min <= start <= RATE_MAX:
+        raise LoadNotStarted(f"expected a --start from {rate_min:g}/s to {RATE_MAX:g}/s, got {start:g}/s")
+    start = min(start, rate_max)
     plan = create_trial_plan(start, 0, trial_s)
     schedule = Schedule.choose(trial_s, hold_s, _estimate_pauses_s(plan))
-    kinds = tuple(Traffic) if plan.has_cache and options.to in OWN_SITE else (None,)
+    kinds = tuple(Traffic) if plan.has_cache and options.to in OWN_SITE and share < 1 else (None,)
     minutes = estimate_search_s(schedule.step_s, conditions, len(kinds), schedule.hold_s) / 60
     description = (
         f"from {start:g} visitors per second {f'up to {rate_max:g}' if settings.rate_max else 'upwards'}, in trials of "
@@ -356,7 +373,7 @@ def search_capacity(
 
     def run_trial(condition: str, rate: float, number: int, trial_folder: Path) -> LoadSummary:
         marks = () if condition == NO_FAULT else (EventMark(what=condition, began_s=0, ended_s=trials.duration_s),)
-        learned = {"pages": plan.pages, "front_pages": plan.front_pages}
+        learned = {"pages": plan.pages, "front_pages": plan.front_pages, "shop": plan.shop}
         stop = {"stop_p95_ms": objective.p95_ms} if trials.phase in DECISIVE else {}
         trial_plan = create_trial_plan(rate, number, trials.duration_s).model_copy(update={**learned, **stop})
         trial_plan = trials.traffic.adapt(trial_plan) if trials.traffic else trial_plan
@@ -364,23 +381,25 @@ def search_capacity(
             _wait_for_site(session, trial_plan)
         return _run_and_report(session, options, trial_plan, trial_folder, lambda _: None, marks=marks)
 
-    trials = Trials(session.environment, objective, folder, run_trial, say, schedule=schedule, rate_max=rate_max)
-    with session.locked("capacity"):
-        plan = _inspect_site(session, options, plan)  # once: all trials must visit the same pages
+    trials = Trials(
+        session.environment, objective, folder, run_trial, say, schedule=schedule, rate_max=rate_max, rate_min=rate_min
+    )
+    peak_rate = None if options.visits and share == 1 else settings.peak_rate  # the owner's peak has other visits
+    # Once: all trials must visit the same pages.
+    with session.locked("capacity"), _prepare_site(session, options, plan, say) as plan:
         folder.mkdir(parents=True, mode=0o700)
         incomplete = _search_all(session, options.env, trials, conditions, kinds, start, seed)
-    if not any(folder.iterdir()):
-        folder.rmdir()
-        raise LoadNotStarted(incomplete)
-    incomplete = create_redactor(session, plan).text(incomplete)
-    CapacityResult(
-        header=header,
-        searched=tuple(trials.searched),
-        incomplete=incomplete,
-        peak_rate=options.log.peak.rate if options.log else settings.peak_rate,
-        peak_source="the access log" if options.log else "load.peak_rate",
-        is_existing_site=isinstance(session, SiteSession),
-    ).keep(folder)
+        if not any(folder.iterdir()):
+            folder.rmdir()
+            raise LoadNotStarted(incomplete)
+        CapacityResult(
+            header=header,
+            searched=tuple(trials.searched),
+            incomplete=create_redactor(session, plan).text(incomplete),
+            peak_rate=options.log.peak.rate if options.log else peak_rate,
+            peak_source="the access log" if options.log else "load.peak_rate",
+            is_existing_site=isinstance(session, SiteSession),
+        ).keep(folder)
     return folder
 
 
@@ -393,7 +412,7 @@ def estimate_search_s(trial_s: float, conditions: Sequence[str], kinds: int, hol
 
 def _estimate_pauses_s(plan: Plan) -> float:
     """How long the longest kind of visit pauses on average; haproof cannot know that of a locustfile."""
-    pauses = {Visit.READ: 1, Visit.COMMENT: 1, Visit.EDIT: 2}
+    pauses = {Visit.READ: 1, Visit.COMMENT: 1, Visit.EDIT: 2, Visit.ORDER: 3}
     return plan.think_s * max((pauses.get(visit, 0) for visit, weight in plan.weights.items() if weight), default=0)
 
 
@@ -436,6 +455,27 @@ def _search(trials: Trials, condition: str, start: float, traffic: Traffic | Non
     return ""
 
 
+@contextmanager
+def _prepare_site(session: AnySession, options: RunOptions, plan: Plan, say: Callable[[str], None]) -> Iterator[Plan]:
+    """The plan for the site as it is; with orders, the run's product exists in the block. Raises EXPECTED_ERRORS.
+
+    Orders stay until the block ends, as do those of customers: their scheduled work is a part of later trials.
+    """
+    if isinstance(session, SiteSession) or not plan.order_share:
+        yield _inspect_site(session, options, plan)
+        return
+    check_shop(session, plan.mark)
+    plan = _inspect_site(session, options, plan)
+    try:
+        say("warming up the test shop")
+        yield plan.model_copy(update={"shop": open_shop(session, plan.mark)})
+    finally:
+        say("removing the orders and the products")
+        with suppress(DeadlineExceeded):
+            _wait_for_site(session, plan, SITE_BACK_S)
+        _delete_content(session, "orders, products, posts, files and comments", say)
+
+
 def _inspect_site(session: AnySession, options: RunOptions, plan: Plan) -> Plan:
     """The plan with what the site serves before the load; raises LoadNotStarted. Only its own is searched for pages."""
     copies = [check_site(session.environment, plan) for _ in range(2)]  # what differs is not the page's content
@@ -448,7 +488,7 @@ def _inspect_site(session: AnySession, options: RunOptions, plan: Plan) -> Plan:
     return plan.model_copy(update={"assets_max": assets_max}) if plan.denial and count > assets_max else plan
 
 
-def _wait_for_site(session: AnySession, plan: Plan) -> None:
+def _wait_for_site(session: AnySession, plan: Plan, timeout_s: float = HEALTHY_TIMEOUT_S) -> None:
     """Wait until the site responds again after a trial that overloaded it; raises DeadlineExceeded."""
 
     def responds() -> bool:
@@ -458,7 +498,7 @@ def _wait_for_site(session: AnySession, plan: Plan) -> None:
             raise NotYet(str(error)) from error
         return True
 
-    poll("the site after the last trial", responds, timeout_s=HEALTHY_TIMEOUT_S, interval_s=1)
+    poll("the site after the last trial", responds, timeout_s=timeout_s, interval_s=1)
 
 
 def _run_and_report(
@@ -500,11 +540,14 @@ def _run_and_report(
 
 
 def _clean_up(session: AnySession, plan: Plan, say: Callable[[str], None]) -> None:
-    """Remove what the run wrote. If that fails, the result stays valid and the next run cleans up."""
-    if not plan.writes or isinstance(session, SiteSession):
-        return
+    """Remove what the run wrote. With a shop, `_prepare_site` does so later: the next trial needs the product."""
+    if plan.writes and not plan.shop and not isinstance(session, SiteSession):
+        _delete_content(session, "posts, files and comments", say)
+
+
+def _delete_content(session: Session, what: str, say: Callable[[str], None]) -> None:
+    """If that fails, the result stays valid and the next run cleans up."""
     try:
         delete_written_content(session)
-    except (ActionFailed, OSError) as error:
-        reason = describe_error(error)
-        say(f"could not remove this run's posts, files and comments; the next run will try again: {reason}")
+    except UNREACHABLE_ERRORS as error:
+        say(f"could not remove this run's {what}; the next run will try again: {describe_error(error)}")

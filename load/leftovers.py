@@ -1,4 +1,4 @@
-"""Removes the posts, files and comments that load tests wrote, known by their mark."""
+"""Removes the posts, files, comments, products and orders that load tests wrote, known by their mark."""
 
 from chaos.record.ledger import delete_leftovers as delete_marked_content
 from common.interrupts import raising_discarded_interrupts
@@ -9,7 +9,7 @@ from provisioning.session import Session
 
 @raising_discarded_interrupts()
 def delete_written_content(session: Session) -> None:
-    """Remove everything that this run and earlier ones wrote; raises ActionFailed."""
+    """Remove everything that this run and earlier ones wrote; raises UNREACHABLE_ERRORS."""
     delete_marked_content(session)
     session.database.query(build_comment_cleanup(f"`{session.database.site.database}`"))
 

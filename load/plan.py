@@ -7,12 +7,12 @@ from pydantic import BaseModel, Field, model_validator
 
 from environments.model import Contact, Url, Visit
 from load.brake import PATIENCE_S
-from load.results.record import Locustfile
+from load.results.record import Locustfile, compute_order_share
 from load.workers.arrivals import Segment
 from provisioning.clients.private_route import SshRoute
 
 LOGGED_IN = frozenset({Visit.EDIT, Visit.PUBLISH, Visit.UPLOAD})
-WRITING = LOGGED_IN | {Visit.COMMENT}
+WRITING = LOGGED_IN | {Visit.COMMENT, Visit.ORDER}
 REQUEST_RATE_MAX = 100.0  # per second, without permission: a little more than ten readers send
 
 
@@ -36,6 +36,21 @@ class Replay(BaseModel, frozen=True, extra="forbid"):
     assets_per_page: Annotated[float, Field(ge=0)] = 0.0
 
 
+class ShopPlan(BaseModel, frozen=True, extra="forbid"):
+    """The run's product in a test shop, and the paths of the shop's pages. A shop need not have a `cart_page`.
+
+    Each customer's e-mail address is `prefix` and 16 hexadecimal digits at `mail_domain`, for the clean-up.
+    """
+
+    product: int
+    product_page: str
+    cart_page: str
+    checkout_page: str
+    address: Mapping[str, str]
+    prefix: str
+    mail_domain: str
+
+
 class Plan(BaseModel, frozen=True, extra="forbid"):
     """A load test. `resolve` maps names to addresses, like curl's --resolve; `ca` is PEM text.
 
@@ -45,6 +60,7 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
 
     A `locustfile` takes the place of `weights`. Its requests get `headers`. `denial` says why it may neither write nor
     send more than REQUEST_RATE_MAX, and is empty if it may. A `replay` takes the place of `weights`, too.
+    Customers order in the `shop`, which is known only when the run's product exists.
 
     `has_cache`: the site has a page cache, so stored responses are counted. With `past_cache`, visitors ask for none.
 
@@ -80,6 +96,7 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
     assets_max: int | None = None
     patience_s: float = PATIENCE_S
     stop_p95_ms: float | None = None
+    shop: ShopPlan | None = None
 
     @model_validator(mode="after")
     def _check_visits(self) -> "Plan":
@@ -93,6 +110,11 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
     def writes(self) -> tuple[Visit, ...]:
         """The visits that write on the site."""
         return tuple(visit for visit, weight in self.weights.items() if weight and visit in WRITING)
+
+    @property
+    def order_share(self) -> float:
+        """The share of visitors who order."""
+        return compute_order_share(self.weights)
 
     @property
     def peak_rate(self) -> float:

@@ -5,6 +5,7 @@ import re
 from dataclasses import dataclass
 
 SECONDS, MILLISECONDS, PERCENT, RATE, COUNT, INCIDENTS = "s", "ms", "%", "visitors/s", "count", "incidents"
+ORDER_RATE = "orders/h"
 SLOWEST_PAGE, SHOPPERS_WAIT = "slowest page, s", "longest wait of shoppers, s"
 ALL_ROUNDS = "site down or with errors in all rounds, s"
 LOG_SPREAD_USUAL, LOG_SPREAD_MAX = 0.7, 1.5  # standard deviations of the logarithms of response times
@@ -44,6 +45,7 @@ NOISE = {
     MILLISECONDS: Noise(5.0, 0.15, margin=20.0),
     PERCENT: Noise(0.2, 0.15, margin=1.0),
     RATE: Noise(0.1, 0.08, margin=0.5, margin_share=0.25, more_is_better=True),  # a search ends within 15 %
+    ORDER_RATE: Noise(10.0, 0.08, margin=50.0, margin_share=0.25, more_is_better=True),
     COUNT: Noise(3.0, 0.5, margin=10.0, margin_share=1.0, is_never_expected=True),  # by the phase of a checkpoint
     INCIDENTS: Noise(0.25, 0.0, margin=1.0, is_never_expected=True),
 }

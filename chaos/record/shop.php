@@ -1,9 +1,12 @@
 <?php
-/** Opens, reads or deletes a drill's part of a WooCommerce shop: HOST open|read|delete PREFIX PATTERN [STOCK]. */
+/** Opens, reads or deletes haproof's part of a WooCommerce shop: HOST ACTION PREFIX PATTERN [STOCK or PRODUCT]. */
 
 $_SERVER = ['HTTP_HOST' => $argv[1], 'SERVER_NAME' => $argv[1]] + $_SERVER;
 $_SERVER = ['REMOTE_ADDR' => '127.0.0.1', 'REQUEST_URI' => '/'] + $_SERVER;
 require '/var/www/html/wp-load.php';
+
+// Limits of one call that deletes orders. Plugins may keep something of each order in memory.
+const HAPROOF_BATCH_S = 60, HAPROOF_BATCH_ORDERS = 1000;
 
 /** Hidden from the catalogue, and free: an order then needs no method of payment or shipping, and moves no money. */
 function haproof_create_product(string $name, int $stock): int
@@ -47,39 +50,75 @@ function haproof_open_shop(string $prefix, int $stock): array
     ];
 }
 
-/** The orders of drills, by their e-mail addresses. An order without one is not found, and was never confirmed. */
-function haproof_list_orders(string $prefix, string $pattern): array
+function haproof_inspect_shop(): array
+{
+    return [
+        'withholds_mail' => has_filter('woocommerce_mail_callback', 'Haproof\mail_unless_test') !== false,
+        'is_coming_soon' => get_option('woocommerce_coming_soon') === 'yes',
+    ];
+}
+
+/** The addresses of a product's page and of the cart, if guests can open that. */
+function haproof_locate(int $product): array
+{
+    $cart = wc_get_page_id('cart');
+    return [get_permalink($product), $cart > 0 && get_post_status($cart) === 'publish' ? get_permalink($cart) : ''];
+}
+
+/**
+ * The orders of drills and load tests, by their e-mail addresses. An order without one is not found, and was never
+ * confirmed. Thousands would not fit into PHP's memory together.
+ */
+function haproof_list_orders(string $prefix, string $pattern): Generator
 {
     $statuses = array_keys(wc_get_order_statuses());
-    $orders = wc_get_orders(['billing_last_name' => 'haproof', 'type' => 'shop_order', 'status' => $statuses, 'limit' => -1]);
+    $query = ['billing_last_name' => 'haproof', 'type' => 'shop_order', 'status' => $statuses];
     $own = '/^' . preg_quote($prefix, '/') . "$pattern@example\\.org$/";
-    return array_values(array_filter($orders, fn ($order) => preg_match($own, $order->get_billing_email())));
+    foreach (array_chunk(wc_get_orders($query + ['limit' => -1, 'return' => 'ids']), 50) as $ids) {
+        foreach ($ids as $id) {
+            $order = wc_get_order($id);
+            if ($order && preg_match($own, $order->get_billing_email())) {
+                yield $order;
+            }
+        }
+        function_exists('wp_cache_flush_runtime') && wp_cache_flush_runtime();
+    }
 }
 
-function haproof_describe_order(WC_Order $order): array
+function haproof_describe_orders(string $prefix, string $pattern): Generator
 {
-    $lines = array_map(fn ($item) => [$item->get_product_id(), $item->get_quantity()], $order->get_items());
-    return [$order->get_billing_email(), $order->get_id(), $order->is_paid(), array_values($lines)];
+    foreach (haproof_list_orders($prefix, $pattern) as $order) {
+        $lines = array_map(fn ($item) => [$item->get_product_id(), $item->get_quantity()], $order->get_items());
+        yield [$order->get_billing_email(), $order->get_id(), $order->is_paid(), array_values($lines)];
+    }
 }
 
-function haproof_delete(string $prefix, string $pattern): bool
+/** Deletes the products, so that no further order begins, and then a batch of orders. Returns the numbers of these. */
+function haproof_delete(string $prefix, string $pattern): array
 {
     global $wpdb;
-    foreach (haproof_list_orders($prefix, $pattern) as $order) {
-        $order->delete(true);
-    }
     $products = "SELECT ID FROM $wpdb->posts WHERE post_type = 'product' AND post_title REGEXP %s";
     foreach ($wpdb->get_col($wpdb->prepare($products, "^$prefix$pattern$")) as $id) {
         wp_delete_post($id, true);
     }
-    return true;
+    [$deleted, $deadline] = [[], time() + HAPROOF_BATCH_S];
+    foreach (haproof_list_orders($prefix, $pattern) as $order) {
+        $deleted[] = $order->get_id();
+        $order->delete(true);
+        if (time() >= $deadline || count($deleted) >= HAPROOF_BATCH_ORDERS) {
+            break;
+        }
+    }
+    return $deleted;
 }
 
 // Only now: WordPress and plugins overwrite global variables.
 [, , $action, $prefix, $pattern] = $argv;
 $result = !function_exists('wc_get_orders') ? null : match ($action) {
     'open' => haproof_open_shop($prefix, (int) $argv[5]),
-    'read' => array_map('haproof_describe_order', haproof_list_orders($prefix, $pattern)),
+    'inspect' => haproof_inspect_shop(),
+    'locate' => haproof_locate((int) $argv[5]),
+    'read' => iterator_to_array(haproof_describe_orders($prefix, $pattern), false),
     'delete' => haproof_delete($prefix, $pattern),
 };
 echo "\nhaproof result: ", json_encode($result), "\n";

@@ -1,4 +1,4 @@
-"""A drill's products and orders in a test shop. WooCommerce itself reads and deletes them, wherever it stores them."""
+"""haproof's products and orders in a test shop. WooCommerce itself reads and deletes them, wherever it stores them."""
 
 import json
 import re
@@ -23,6 +23,18 @@ NAME = f"({SCARCE})?[0-9a-f]{{16}}"  # of a product or an order, after the prefi
 
 
 @dataclass(frozen=True)
+class ShopState:
+    """Whether the site sends no e-mail for the orders of load tests, and whether guests get placeholders for pages."""
+
+    withholds_mail: bool
+    is_coming_soon: bool
+
+
+def _strip_host(url: str) -> str:
+    return urlsplit(url)._replace(scheme="", netloc="").geturl()
+
+
+@dataclass(frozen=True)
 class Shop:
     """The items whose names are `prefix`, a match of `run`, and NAME. Methods raise UNREACHABLE_ERRORS."""
 
@@ -40,20 +52,29 @@ class Shop:
         words = ["php", "-r", read_code(SCRIPT), "--", host, action, self.prefix, self.run + NAME, *arguments]
         done = execute(cluster.core, NAMESPACE, ready[0], [*AS_SITE.split(), *words], TIMEOUT_S)
         if not (found := RESULT.search(done.stdout)):
-            raise ActionFailed(f"WooCommerce did not {action} the drill's orders", output=done.stdout + done.stderr)
+            raise ActionFailed(f"WooCommerce did not {action} the test shop's orders", output=done.stdout + done.stderr)
         if (result := json.loads(found[1])) is None:
             raise ActionFailed("wordpress.test_shop is set, and WooCommerce is not active")
         return result
 
+    def inspect(self) -> ShopState:
+        """Changes nothing."""
+        return ShopState(**self._call("inspect"))
+
+    def locate(self, product: int) -> tuple[str, str]:
+        """The paths of a product's page and of the cart; the latter is empty if the shop has no such page."""
+        product_page, cart_page = self._call("locate", str(product))
+        return _strip_host(product_page), _strip_host(cart_page)
+
     def open(self) -> Shoppers:
         """Create the products, and place the first orders; returns the plan of the shoppers."""
         environment, shop = self.session.environment, self._call("open", str(SCARCE_STOCK))
-        checkout, edge = urlsplit(shop.pop("checkout")), environment.edge
+        checkout, edge = _strip_host(shop.pop("checkout")), environment.edge
         shoppers = Shoppers(
             url=f"https://{edge.public_host}" if edge else f"http://{environment.wordpress.vip}",
             resolve=str(edge.resolve) if edge and edge.resolve else None,
             ca=edge.ca if edge else None,
-            checkout=checkout._replace(scheme="", netloc="").geturl(),
+            checkout=checkout,
             prefix=self.prefix,
             **shop,
         )
@@ -73,5 +94,9 @@ class Shop:
         ]
 
     def delete(self) -> None:
-        """Delete the orders and the products."""
-        self._call("delete")
+        """Delete the products and the orders, in batches until none is left."""
+        deleted: set[int] = set()
+        while batch := self._call("delete"):
+            if kept := deleted.intersection(batch):
+                raise ActionFailed(f"WooCommerce did not delete the order {min(kept)}")
+            deleted.update(batch)

@@ -11,12 +11,16 @@ Contact = Annotated[str, Field(pattern=r"^[!-~]*$")]
 
 
 class Visit(StrEnum):
-    """A visitor's journey; the last three need a login. `page` is one page without its images, scripts and styles."""
+    """A visitor's journey; the last three need a login. `page` is one page without its images, scripts and styles.
+
+    `order` needs `wordpress.test_shop`.
+    """
 
     PAGE = "page"
     READ = "read"
     SEARCH = "search"
     COMMENT = "comment"
+    ORDER = "order"
     EDIT = "edit"
     PUBLISH = "publish"
     UPLOAD = "upload"

@@ -42,8 +42,8 @@ class WordPress(Section):
     test_shop: Annotated[
         bool,
         Field(
-            description="whether drills place orders in WooCommerce. Orders send e-mail and use up invoice numbers, so "
-            "never set this for a real shop",
+            description="whether drills and load tests may place orders in WooCommerce. Orders send e-mail and use up "
+            "invoice numbers, so never set this for a real shop",
             examples=[True],
         ),
     ] = False

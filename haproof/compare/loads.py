@@ -1,21 +1,29 @@
 """Reads a load test or a capacity search for a comparison."""
 
 import json
+import math
 from collections.abc import Mapping
 from pathlib import Path
 
 from hdrh.histogram import HdrHistogram
 
-from certificate.history.noise import MILLISECONDS, PERCENT, RATE, estimate_failed_error, estimate_time_error
+from certificate.history.noise import (
+    MILLISECONDS,
+    ORDER_RATE,
+    PERCENT,
+    RATE,
+    estimate_failed_error,
+    estimate_time_error,
+)
 from common.digests import FILES, find_damaged
 from haproof.compare.runs import Gap, Run
 from load.capacity import result as capacity_result
 from load.capacity.answers import answer_questions
 from load.capacity.result import CapacityResult, CapacitySearch
-from load.capacity.search import Phase
+from load.capacity.search import Phase, compute_stretch
 from load.capacity.traffic import Traffic
 from load.results import record
-from load.results.objective import PERCENTILES, KindSummary, summarize_record
+from load.results.objective import HOUR_S, PERCENTILES, KindSummary, summarize_record
 from load.results.record import VISIT, EventMark, RecordHeader, Second
 from load.results.report import DATA, MISSED, PAGE, RequestRow, describe_result, summarize_requests
 
@@ -43,6 +51,9 @@ def read_load_test(folder: Path) -> Run:
     run.add({f"{run.kind}: {name}": value for name, value in overall.items()}, conditions)
     for row in (row for row in summarize_requests(lines) if row.name != VISIT):
         _add_kind(run, row, conditions)
+    if (hourly := summary.orders_per_hour) is not None:
+        error = hourly / math.sqrt(summary.orders) if summary.orders and header.order_share < 1 else 0.0
+        run.add({f"{run.kind}: confirmed, {ORDER_RATE}": hourly}, conditions, error=error)
     visits = summary.kinds.get(VISIT, KindSummary(summary.visitors, 0, 0.0))  # absent if none broke off
     broken = {f"{run.kind}: visits that broke off, {PERCENT}": 100 * visits.failed / max(1, visits.requests)}
     run.add(broken, conditions, error=estimate_failed_error(visits.requests))
@@ -72,7 +83,10 @@ def read_capacity(folder: Path) -> Run:
             run.gaps.append(Gap(f"the search in {folder} has no result when {name}", run.kind))
             continue
         rate, conditions = search.capacity.highest_passing_rate, _describe_search(result.header, search)
-        run.add({f"capacity: {name}, {RATE}": rate}, conditions, is_bound=search.is_lower_bound)
+        if result.header.order_share < 1:
+            run.add({f"capacity: {name}, {RATE}": rate}, conditions, is_bound=search.is_lower_bound)
+        if result.header.order_share and search.traffic is not Traffic.STORED:
+            _add_orders(run, name, search, conditions)
         if not rate:
             run.failures.append(f"the search in {folder}: no rate meets the objective when {name}")
     if not run.failures:
@@ -82,6 +96,16 @@ def read_capacity(folder: Path) -> Run:
     if not run.gaps and (not result.searched or (result.incomplete and not has_bound)):
         run.gaps.append(Gap(f"the search in {folder} is incomplete: {result.incomplete or 'no trial'}", run.kind))
     return run
+
+
+def _add_orders(run: Run, name: str, search: CapacitySearch, conditions: Mapping[str, object]) -> None:
+    """Customers arrive at random, so a figure from few orders has a large error."""
+    if search.held and not search.held.orders:
+        run.gaps.append(Gap(f"the search in {run.folder} has no confirmed order when {name}", run.kind))
+        return
+    hourly = HOUR_S * (search.order_rate or 0.0)
+    error = hourly / math.sqrt(search.held.orders or 1) if search.held else 0.0
+    run.add({f"capacity: {name}, {ORDER_RATE}": hourly}, conditions, is_bound=search.is_lower_bound, error=error)
 
 
 def _describe_traffic(header: RecordHeader) -> dict[str, object]:
@@ -95,7 +119,8 @@ def _describe_traffic(header: RecordHeader) -> dict[str, object]:
 
 def _describe_search(header: RecordHeader, search: CapacitySearch) -> dict[str, object]:
     """A search that holds each rate for longer finds a lower one. Those of earlier versions held none."""
-    hold_s = next((one.duration_s for one in search.trials if one.phase is Phase.HOLD), None)
+    holds = (one for one in search.trials if one.phase is Phase.HOLD)
+    hold_s = next((round(one.duration_s / compute_stretch(one.rate)) for one in holds), None)
     method = {"objective": dict(header.objective), "method of the search": search.capacity.has_phases}
     return _describe_traffic(header) | method | ({} if hold_s is None else {"--hold": hold_s})
 

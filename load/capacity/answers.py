@@ -1,4 +1,4 @@
-"""The four questions of a planner, and what the results of a capacity search say to each."""
+"""The questions of a planner, and what the results of a capacity search say to each."""
 
 import math
 from dataclasses import dataclass
@@ -6,14 +6,20 @@ from dataclasses import dataclass
 from environments.roles import ROLES, Role
 from load.capacity.demand import Demand, find_saturating_trial, fit_demand
 from load.capacity.result import LOST_ROLES, CapacityResult, CapacitySearch
-from load.capacity.search import MARGIN
+from load.capacity.search import DECISIVE, MARGIN, format_rate
 from load.results.machine_load import describe_bottleneck
+from load.results.objective import HOUR_S
 
 PEAK, LIMIT, CAUSE, REMEDY = (
     "Does my peak fit?",
     "How many visitors an hour is the limit?",
     "What limits it?",
     "What should I add?",
+)
+ORDERS = "How many orders an hour is the limit?"
+ORDER_CAVEAT = (
+    "Guests order one free item, and its e-mails are written but not sent. "
+    "The time of a payment provider and of a mail server is not measured."
 )
 PEAK_KEY = "Set load.peak_rate in the environment file, or give --access-log FILE."
 NO_RESULT = "Unknown: no rate was held."
@@ -51,7 +57,7 @@ class Loss:
     def describe(self) -> str:
         """Its figures in a sentence."""
         measured = self.measured and f"{_format_capacity(self.measured)} a second measured"
-        predicted = self.predicted is not None and f"{self.predicted:.1f} a second predicted from CPU time"
+        predicted = self.predicted is not None and f"{format_rate(self.predicted)} a second predicted from CPU time"
         return f"Capacity {self.name}: {'; '.join(text for text in (measured, predicted) if text) or 'unknown'}."
 
 
@@ -77,26 +83,30 @@ def list_losses(result: CapacityResult) -> list[Loss]:
 
 
 def answer_questions(result: CapacityResult) -> list[Answer]:
-    """All four, in the order of the page."""
-    healthy = result.healthy
+    """Those that the visits of the search can answer, in the order of the page."""
+    healthy, share = result.healthy, result.header.order_share
+    is_asked = {PEAK: share < 1 or result.peak_rate is not None, LIMIT: share < 1, ORDERS: share > 0}
+    questions = [one for one in (PEAK, LIMIT, ORDERS, CAUSE, REMEDY) if is_asked.get(one, True)]
     if healthy is None or not healthy.has_result:
-        return [Answer(question, NO_RESULT) for question in (PEAK, LIMIT, CAUSE, REMEDY)]
+        return [Answer(question, NO_RESULT) for question in questions]
     demand = fit_demand(healthy)
-    return [
+    answers = [
         _answer_peak(result, healthy),
         _answer_limit(result, healthy),
+        _answer_orders(result, healthy),
         _answer_cause(result, healthy, demand),
-        _answer_remedy(result, demand),
+        _answer_remedy(result, healthy, demand),
     ]
+    return [answer for answer in answers if answer.question in questions]
 
 
 def _format_capacity(search: CapacitySearch) -> str:
-    return f"{'at least ' if search.is_lower_bound else ''}{search.capacity.highest_passing_rate:.1f}"
+    return f"{'at least ' if search.is_lower_bound else ''}{format_rate(search.capacity.highest_passing_rate)}"
 
 
-def _format_hourly(rate: float) -> str:
+def format_hourly(rate: float) -> str:
     """Rounded down to three digits; a search knows no more."""
-    hourly = int(rate * 3600)
+    hourly = int(round(rate * HOUR_S, 6))
     return f"{hourly - hourly % 10 ** max(0, len(str(hourly)) - 3):,}"
 
 
@@ -133,8 +143,7 @@ def _answer_limit(result: CapacityResult, healthy: CapacitySearch) -> Answer:
         text = f"None: the site misses the objective at any rate ({healthy.capacity.limit})."
         return Answer(LIMIT, text, change=change, is_bad=True)
     if held := healthy.held:
-        margin = f" That was close to the objective's limit, so the capacity is {MARGIN:.0%} less." * (rate < held.rate)
-        how = f"The site held {held.rate:.1f} a second for {held.duration_s:g} s.{margin} --hold tests a longer peak."
+        how = f"The site held {format_rate(held.rate)} a second for {held.duration_s:g} s.{_describe_hold(healthy)}"
     else:
         how = f"An earlier version found {rate:.1f} a second in short trials, which overstate. Measure again."
     total = sum(header.weights.values())
@@ -142,11 +151,58 @@ def _answer_limit(result: CapacityResult, healthy: CapacitySearch) -> Answer:
     details = [how, *([f"Visits: {mix}."] if mix else [])]
     if header.access_log:
         details.append("A visitor is one page of the access log, with its share of the assets.")
-    if header.objective:
-        p95_ms, failed_max = header.objective["p95_ms"], header.objective.get("failed_max", 0)
-        details.append(f"Objective: a p95 of {p95_ms:g} ms, and at most {100 * failed_max:g}% failed.")
-    text = f"{'At least ' if healthy.is_lower_bound else ''}{_format_hourly(rate)} visitors an hour."
-    return Answer(LIMIT, text, tuple(details), change)
+    text = f"{'At least ' if healthy.is_lower_bound else ''}{format_hourly(rate)} visitors an hour."
+    return Answer(LIMIT, text, (*details, *_describe_objective(result)), change)
+
+
+def _describe_hold(search: CapacitySearch) -> str:
+    is_close = search.held is not None and search.capacity.highest_passing_rate < search.held.rate
+    margin = f" That was close to the objective's limit, so the capacity is {MARGIN:.0%} less." * is_close
+    return f"{margin} --hold tests a longer peak."
+
+
+def _describe_objective(result: CapacityResult) -> tuple[str, ...]:
+    if not (objective := result.header.objective):
+        return ()
+    p95_ms, failed_max = objective["p95_ms"], objective.get("failed_max", 0)
+    return (f"Objective: a p95 of {p95_ms:g} ms, and at most {100 * failed_max:g}% failed.",)
+
+
+def _answer_orders(result: CapacityResult, healthy: CapacitySearch) -> Answer:
+    share, change = result.header.order_share, "load.objective sets the objective, for each request of an order."
+    if not (held := healthy.held):
+        lowest = min((one.rate for one in healthy.trials if one.phase in DECISIVE), default=0.0)
+        text = f"None: even {format_hourly(share * lowest)} orders an hour miss the objective."
+        details = (f"At that rate, {healthy.capacity.limit}.", *_describe_objective(result))
+        return Answer(ORDERS, text, details, change, is_bad=True)
+    if (rate := healthy.order_rate) is None:
+        text = "Unknown: no order was confirmed while the rate was held."
+        return Answer(ORDERS, text, change="Raise the weight of order in load.weights, or use --orders.")
+    how = f"Orders that the shop confirmed in {held.duration_s:g} s: {held.orders}.{_describe_hold(healthy)}"
+    if share < 1:
+        details = (how, "The other visits ran at the same time. --orders measures orders alone.")
+    else:
+        details = (
+            how,
+            *(_describe_lost_orders(one, healthy) for one in list_losses(result)),
+            *_describe_objective(result),
+        )
+    text = f"{'At least ' if healthy.is_lower_bound else ''}{format_hourly(rate)} confirmed orders an hour."
+    return Answer(ORDERS, text, (*details, ORDER_CAVEAT), change)
+
+
+def _convert_to_orders(rate: float, healthy: CapacitySearch) -> float:
+    """The confirmed orders per second of a predicted capacity."""
+    return rate * (healthy.order_rate or 0.0) / healthy.capacity.highest_passing_rate
+
+
+def _describe_lost_orders(loss: Loss, healthy: CapacitySearch) -> str:
+    figures = []
+    if search := loss.measured:
+        figures.append(f"{'at least ' * search.is_lower_bound}{format_hourly(search.order_rate or 0.0)} measured")
+    if loss.predicted is not None:
+        figures.append(f"{format_hourly(_convert_to_orders(loss.predicted, healthy))} predicted from CPU time")
+    return f"Orders an hour {loss.name}: {'; '.join(figures) or 'unknown'}."
 
 
 def _answer_cause(result: CapacityResult, healthy: CapacitySearch, demand: Demand | None) -> Answer:
@@ -156,8 +212,8 @@ def _answer_cause(result: CapacityResult, healthy: CapacitySearch, demand: Deman
     capacity = healthy.capacity
     use_at_miss = f"At that rate, {describe_bottleneck(healthy.machines)}."
     if (trial := find_saturating_trial(healthy)) and trial.rate > capacity.lowest_failing_rate:
-        use_at_miss = f"At {trial.rate:.1f} a second, {describe_bottleneck(trial.machines)}."
-    details = (f"At {capacity.lowest_failing_rate:.1f} a second, {capacity.limit}.", use_at_miss)
+        use_at_miss = f"At {format_rate(trial.rate)} a second, {describe_bottleneck(trial.machines)}."
+    details = (f"At {format_rate(capacity.lowest_failing_rate)} a second, {capacity.limit}.", use_at_miss)
     if demand is None:
         return Answer(CAUSE, "Unknown: no CPU use was measured at a rate that was held.", details)
     first = demand.roles[0]
@@ -170,7 +226,7 @@ def _answer_cause(result: CapacityResult, healthy: CapacitySearch, demand: Deman
     return Answer(CAUSE, text, (f"A visit takes {first.cpu_ms:.0f} ms of CPU time there.", *details), change)
 
 
-def _answer_remedy(result: CapacityResult, demand: Demand | None) -> Answer:
+def _answer_remedy(result: CapacityResult, healthy: CapacitySearch, demand: Demand | None) -> Answer:
     if demand is None or not demand.is_cpu_bound:
         return Answer(REMEDY, "Unknown: nothing shows that more machines or cores would help.")
     if not demand.knows_idle_use:
@@ -194,5 +250,8 @@ def _answer_remedy(result: CapacityResult, demand: Demand | None) -> Answer:
         f"The limit is then {limit}.",
         "This is predicted from CPU time. It needs free cores on the hosts, and sees no other limit: measure again.",
     )
-    text = f"{what}: up to {_format_hourly(rate)} visitors an hour, {rate / demand.rate - 1:.0%} more."
+    hourly = f"{format_hourly(rate)} visitors"
+    if result.header.order_share == 1:
+        hourly = f"{format_hourly(_convert_to_orders(rate, healthy))} orders"
+    text = f"{what}: up to {hourly} an hour, {rate / demand.rate - 1:.0%} more."
     return Answer(REMEDY, text, details, "" if result.is_existing_site else change)

@@ -14,15 +14,16 @@ from markupsafe import Markup
 from common.digests import FILES, list_digests
 from common.formats import FORMAT
 from load.capacity import usl
-from load.capacity.answers import answer_questions, list_losses, name_role
+from load.capacity.answers import answer_questions, format_hourly, list_losses, name_role
 from load.capacity.demand import fit_demand
 from load.capacity.result import FILE, CapacityResult, CapacitySearch
-from load.capacity.search import HOLDS, Phase
+from load.capacity.search import HOLDS, Phase, format_rate
 from load.capacity.sizing import SaturationPoint, estimate_sizes, find_saturation_point, fit_law
 from load.capacity.traffic import Traffic
 from load.results.chart_style import BAD, FAULT, FIRST, SECOND, figure, legend, logarithmic, svg
 from load.results.files import write_whole
 from load.results.machine_load import MachineLoad, describe_bottleneck
+from load.results.objective import HOUR_S
 from load.results.report import DATA, PAGE, render_template
 
 TABLE = "trials.csv"
@@ -37,6 +38,7 @@ class ConditionRow:
     With `at_least`, the generator or the search reached its limit first; `undelivered` is a rate that was not sent.
     With a page cache, `traffic` is what was sent, and `hit_ratio` the share of stored responses at the rate `holds`.
     `held_s` is how long that rate, or one with a margin above it, was held; 0 in results of earlier versions.
+    `orders_per_hour` are the confirmed ones at the rate `holds`; None unless it was held with orders.
     """
 
     condition: str
@@ -54,6 +56,14 @@ class ConditionRow:
     hit_ratio: float | None = None
     held_s: float = 0.0
     core_speed: float | None = None
+    orders_per_hour: float | None = None
+
+    @property
+    def orders(self) -> str:
+        """`orders_per_hour` as text; empty if it is None."""
+        if self.orders_per_hour is None:
+            return ""
+        return f"{'at least ' if self.at_least else ''}{format_hourly(self.orders_per_hour / HOUR_S)}"
 
     @property
     def is_known(self) -> bool:
@@ -63,7 +73,7 @@ class ConditionRow:
     @property
     def capacity(self) -> str:
         """The rate `holds` as text."""
-        return f"{'at least ' if self.at_least else ''}{self.holds:.1f}" if self.is_known else "unknown"
+        return f"{'at least ' if self.at_least else ''}{format_rate(self.holds)}" if self.is_known else "unknown"
 
     @property
     def name(self) -> str:
@@ -94,6 +104,7 @@ def summarize_conditions(result: CapacityResult) -> list[ConditionRow]:
         row = ConditionRow(search.condition, search.whole, *rates, bottleneck, search.machines, point, law)
         row = replace(row, traffic=search.traffic, hit_ratio=search.hit_ratio, core_speed=search.core_speed)
         row = replace(row, held_s=search.held.duration_s if search.held else 0.0)
+        row = replace(row, orders_per_hour=search.order_rate and HOUR_S * search.order_rate)
         rows.append(replace(row, at_least=search.is_lower_bound, undelivered=search.undelivered_rate))
     return rows
 
@@ -103,15 +114,15 @@ def describe_capacity(row: ConditionRow) -> str:
     if row.is_known:
         text = f"{row.capacity} visitors per second meet the objective"
         text += f" for {row.held_s:g} s, " if row.held_s else ", "
-        text += "no tested rate missed it" if row.fails is None else f"{row.fails:.1f} do not ({row.limit})"
+        text += "no tested rate missed it" if row.fails is None else f"{format_rate(row.fails)} do not ({row.limit})"
     else:
         text = "the capacity is unknown, because no rate was held"
-        text += "" if row.fails is None else f"; {row.fails:.1f} visitors per second miss it ({row.limit})"
+        text += "" if row.fails is None else f"; {format_rate(row.fails)} visitors per second miss it ({row.limit})"
     if row.undelivered is not None:
-        text += f"; the generator could not send {row.undelivered:.1f}"
+        text += f"; the generator could not send {format_rate(row.undelivered)}"
     if row.traffic is Traffic.MIX and row.hit_ratio is not None:
         text += f"; {row.hit_ratio:.0%} of the requests got a stored response"
-    return f"{row.name}: {text}"
+    return f"{row.name}: {text}" + (f"\n  {row.orders} confirmed orders an hour" if row.orders else "")
 
 
 def describe_unfinished(result: CapacityResult) -> str:
@@ -140,6 +151,7 @@ def convert_to_json(result: CapacityResult) -> dict[str, Any]:
         "objective": dict(header.objective),
         "incomplete": result.incomplete,
         "peak_rate": result.peak_rate,
+        "orders_per_hour": HOUR_S * rate if result.healthy and (rate := result.healthy.order_rate) else None,
         "answers": [asdict(answer) for answer in answer_questions(result)],
         "losses": [
             {"role": loss.role, "measured": loss.rate if loss.measured else None, "predicted": loss.predicted}
@@ -172,13 +184,14 @@ def convert_to_csv(result: CapacityResult) -> str:
     table = csv.writer(text)
     columns = ["condition", "arrivals_per_s", "answered_per_s", "mean_ms", "p95_ms", "at_once", "misses", "record"]
     columns += ["traffic", "hit_ratio"] if any(one.traffic for one in result.searched) else []
-    table.writerow([*columns, "phase", "duration_s"])
+    has_orders = bool(result.header.order_share)
+    table.writerow([*columns, "phase", "duration_s", *["orders"] * has_orders])
     for search in result.searched:
         for trial in search.trials:
             figures = (trial.rate, trial.requests_rate, trial.mean_ms, trial.p95_ms, trial.at_once)
             row = [search.condition, *(round(value, 3) for value in figures), trial.misses, trial.folder]
             row += [search.traffic, round(trial.hit_ratio or 0, 3)] if search.traffic else []
-            table.writerow([*row, trial.phase, trial.duration_s or ""])
+            table.writerow([*row, trial.phase, trial.duration_s or "", *[trial.orders] * has_orders])
     return text.getvalue()
 
 
@@ -189,6 +202,8 @@ def render_page(result: CapacityResult) -> str:
     if conditions and conditions[0].traffic:
         first = [row for row in conditions if row.condition == conditions[0].condition]
         so_far = f"Arrivals per second: {', '.join(f'{row.capacity} for {row.traffic}' for row in first)}"
+    if conditions and conditions[0].orders and result.header.order_share == 1:
+        so_far = f"{conditions[0].orders} confirmed orders an hour"
     verdict = f"Incomplete: {result.incomplete}; so far {so_far}" if result.incomplete else so_far
     pictures = {}
     for traffic in dict.fromkeys(row.traffic for row in conditions):  # their scales differ a hundredfold
@@ -211,6 +226,7 @@ def render_page(result: CapacityResult) -> str:
         answers=answer_questions(result),
         demand=result.healthy and fit_demand(result.healthy),
         name_role=name_role,
+        format_rate=format_rate,
         searched=result.searched,
     )
 

@@ -27,6 +27,7 @@ class TrialRecord(BaseModel, frozen=True, extra="forbid"):
     `hit_ratio` is the share of requests that got a stored response; None without a page cache.
     `slowest_p95_ms` is that of the slowest kind of request, and `p95_share` the same as a share of the limit.
     `machines` were sampled while the load was steady. Earlier versions wrote none of these, and no `phase`.
+    `orders` counts those that the shop has confirmed; None if no visit orders.
     """
 
     rate: float
@@ -43,6 +44,7 @@ class TrialRecord(BaseModel, frozen=True, extra="forbid"):
     slowest_p95_ms: float = 0.0
     p95_share: float = 0.0
     machines: tuple[MachineLoad, ...] = ()
+    orders: int | None = None
 
     @property
     def outcome(self) -> Trial:
@@ -99,6 +101,16 @@ class CapacitySearch(BaseModel, frozen=True, extra="forbid"):
         """That of the last trial at the highest rate that met the objective."""
         rate = self.held.rate if self.held else self.capacity.highest_passing_rate
         return next((one.hit_ratio for one in reversed(self.trials) if one.rate == rate and not one.misses), None)
+
+    @property
+    def order_rate(self) -> float | None:
+        """Confirmed orders per second at the capacity; None unless a rate was held with orders.
+
+        By chance, a trial may have more visitors than its rate. The result is still at most the capacity.
+        """
+        if not (held := self.held) or not held.orders:
+            return None
+        return self.capacity.highest_passing_rate * min(1.0, held.orders / (held.rate * held.duration_s))
 
     @property
     def capacity(self) -> Capacity:

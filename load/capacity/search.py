@@ -22,6 +22,7 @@ RECOVERY_TRIALS_MAX = 6
 RECOVERED_FACTOR, RECOVERED_MS = 1.2, 5.0  # how much slower than before a site may be when it has recovered
 AGREE = 2  # trials with the same result, by which earlier versions judged a rate
 RATE_MIN, RATE_MAX = 0.5, 10_000.0  # arrivals per second
+ORDER_RATE_MIN = 0.1  # a small shop takes fewer orders than RATE_MIN; see `compute_stretch`
 WARM_UP_S, STEP_MIN_S, HOLD_S, HOLD_MIN_S = 60.0, 10.0, 120.0, 60.0
 # The load is complete only when the first visits end. So a trial lasts as long as this many visits, at least.
 STEP_VISITS, HOLD_VISITS = 3, 10
@@ -43,6 +44,16 @@ DECISIVE = (Phase.CLIMB, *HOLDS)  # these end as soon as they cannot meet the ob
 
 class RateNotSent(Exception):
     """A measurement could not send its rate; the site may serve it."""
+
+
+def compute_stretch(rate: float) -> float:
+    """How many times longer a trial at this rate lasts, so that it has as many visitors as one at RATE_MIN."""
+    return max(1.0, RATE_MIN / rate)
+
+
+def format_rate(rate: float) -> str:
+    """Arrivals per second, with enough digits to tell the rates of trials apart."""
+    return f"{rate:.2f}" if 0 < rate < RATE_MIN * (1 - MARGIN) else f"{rate:.1f}"
 
 
 @dataclass(frozen=True)
@@ -134,7 +145,7 @@ class Capacity:
 
 @dataclass
 class RateSearch:
-    """One search, up to `rate_max`. `measure` runs a trial; its errors end the search.
+    """One search, from `rate_min` to `rate_max`. `measure` runs a trial; its errors end the search.
 
     While no rate has missed, each is `growth` times the one before.
     """
@@ -142,12 +153,13 @@ class RateSearch:
     measure: Callable[[float, Phase], Trial]
     rate_max: float = RATE_MAX
     growth: float = 2.0
+    rate_min: float = RATE_MIN
     _trials: list[Trial] = field(default_factory=list, init=False)
     _usual_ms: dict[float, float] = field(default_factory=dict, init=False)  # mean latency, by rate
 
     def run(self, first: float, *, warm_up: bool = True) -> Capacity:
         """Search from the rate `first`."""
-        first = min(max(first, RATE_MIN), self.rate_max)
+        first = min(max(first, self.rate_min), self.rate_max)
         if warm_up:
             self._trials.append(self.measure(first, Phase.WARM_UP))
         self._hold(self._climb(first))
@@ -156,7 +168,7 @@ class RateSearch:
     def _climb(self, rate: float) -> float:
         """The highest rate that meets the objective in a short trial; 0 if none does."""
         low, high, passes = 0.0, math.inf, 0
-        while rate >= RATE_MIN:
+        while rate >= self.rate_min:
             try:
                 is_met = self._meets_objective(rate, Phase.CLIMB)
             except RateNotSent:
@@ -184,7 +196,7 @@ class RateSearch:
     def _hold(self, rate: float) -> None:
         steps, not_sent = itertools.chain(STEPS_DOWN, itertools.repeat(STEPS_DOWN[-1])), None
         phase = Phase.HOLD
-        while rate >= RATE_MIN:
+        while rate >= self.rate_min:
             try:
                 if self._meets_objective(rate, phase):
                     return

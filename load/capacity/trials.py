@@ -10,7 +10,18 @@ from environments.model import Environment, Objective
 from environments.target import Target
 from load.brake import explain_throttling
 from load.capacity.result import CapacitySearch, TrialRecord
-from load.capacity.search import HOLDS, RATE_MAX, Phase, RateNotSent, RateSearch, Schedule, Trial
+from load.capacity.search import (
+    HOLDS,
+    RATE_MAX,
+    RATE_MIN,
+    Phase,
+    RateNotSent,
+    RateSearch,
+    Schedule,
+    Trial,
+    compute_stretch,
+    format_rate,
+)
 from load.capacity.steadiness import explain_unsteady, select_steady_samples, split_in_thirds
 from load.capacity.traffic import Traffic
 from load.results.machine_load import summarize_machine_load
@@ -42,8 +53,8 @@ class Trials:
     """Runs capacity searches on one target. `run_trial` runs a trial; it gets condition, rate, number and folder.
 
     A condition is a key of `load.disruptions.CONDITIONS`, such as “a worker is down”. `searched` has every search with
-    at least one trial, also one that stopped early. `phase` is that of the current trial. With a page cache,
-    `traffic` is what the current search sends.
+    at least one trial, also one that stopped early. `phase` and `duration_s` are those of the current trial. With a
+    page cache, `traffic` is what the current search sends.
     """
 
     environment: Target
@@ -55,13 +66,10 @@ class Trials:
     _count: int = 0
     schedule: Schedule = field(default_factory=Schedule)
     rate_max: float = RATE_MAX
+    rate_min: float = RATE_MIN
     traffic: Traffic | None = field(default=None, init=False)
     phase: Phase | None = field(default=None, init=False)
-
-    @property
-    def duration_s(self) -> float:
-        """The duration of the current trial; 0 before the first."""
-        return self.schedule.get_duration_s(self.phase) if self.phase else 0.0
+    duration_s: float = field(default=0.0, init=False)
 
     def search(self, condition: str, start: float, traffic: Traffic | None = None) -> None:
         """Search under one condition; raises InvalidTrial, and the errors of `run_trial`.
@@ -84,7 +92,7 @@ class Trials:
                 raise
             return trials[-1].outcome
 
-        rate_search = RateSearch(measure, self.rate_max)
+        rate_search = RateSearch(measure, self.rate_max, rate_min=self.rate_min)
         if known := next((one.capacity.highest_passing_rate for one in self.searched if one.traffic is traffic), 0):
             start, rate_search.growth, rate_search.rate_max = NEAR_SHARE * known, NEAR_GROWTH, known
         complete = False
@@ -112,7 +120,9 @@ class Trials:
         return f"{self.traffic}, {condition}" if self.traffic else condition
 
     def _measure(self, condition: str, rate: float, phase: Phase, *, retry_generator: bool) -> TrialRecord:
-        self.phase = phase
+        self.phase, self.duration_s = phase, self.schedule.get_duration_s(phase)
+        if phase is not Phase.WARM_UP and rate < RATE_MIN:
+            self.duration_s = float(round(self.duration_s * compute_stretch(rate)))
         name, summary = self._run_valid_trial(condition, rate, retry_generator=retry_generator)
         lines = read(self.folder / name)
         misses = summary.misses(self.objective) or explain_unsteady(
@@ -123,7 +133,7 @@ class Trials:
                 f"trial {name} is too short for its visits: {summary.unfinished} of {summary.visitors} were cut "
                 "short; use a longer --hold"
             )
-        what = f"{rate:6.1f}/s, {phase} of {self.duration_s:g} s"
+        what = f"{format_rate(rate):>6}/s, {phase} of {self.duration_s:g} s"
         self.say(f"{self._name(condition)}: {what}: {misses or 'objective met'}")
         _, slowest_p95_ms = summary.slowest_kind
         return TrialRecord(
@@ -136,6 +146,7 @@ class Trials:
             under_way=summary.under_way,
             unfinished=summary.unfinished,
             hit_ratio=summary.hit_ratio,
+            orders=summary.orders,
             phase=phase,
             duration_s=self.duration_s,
             slowest_p95_ms=slowest_p95_ms,
@@ -167,4 +178,4 @@ class Trials:
             if len(failures) == INVALID_TRIALS_MAX:
                 message = f"{failures[0]}; the next {INVALID_TRIALS_MAX - 1} trials were invalid, too"
                 raise GeneratorLimit(message, rate) if summary.exceeds_generator else InvalidTrial(message)
-            self.say(f"{self._name(condition)}: {rate:6.1f}/s: trying again, {failures[-1]}")
+            self.say(f"{self._name(condition)}: {format_rate(rate):>6}/s: trying again, {failures[-1]}")

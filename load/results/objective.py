@@ -10,10 +10,21 @@ from hdrh.histogram import HdrHistogram
 
 from environments.model import Objective
 from load.brake import explain_throttling
-from load.results.record import INVALID_SHARE, VISIT, AnyLine, End, RecordHeader, RequestTotals, Second, histogram
+from load.results.record import (
+    INVALID_SHARE,
+    PLACE_ORDER,
+    VISIT,
+    AnyLine,
+    End,
+    RecordHeader,
+    RequestTotals,
+    Second,
+    histogram,
+)
 
 PERCENTILES = (50.0, 90.0, 95.0, 99.0, 99.9)
 DECIMALS_MAX = 6
+HOUR_S = 3600
 
 
 def compute_percentiles_ms(latencies: HdrHistogram, percentiles: Sequence[float]) -> list[float]:
@@ -50,6 +61,7 @@ class LoadSummary:
     `waited_s` the sum of all latencies. `unfinished` counts the visits that the end of the run cut short. `stored`
     counts the responses that a page cache had stored; None without a cache. `served` counts the successful responses
     that arrived while visitors did; None in records of earlier versions. `failure` is that of the record's end.
+    `orders` counts those that the shop has confirmed; None if no visit orders.
     """
 
     requests: int
@@ -71,6 +83,12 @@ class LoadSummary:
     served: int | None = None
     kinds: Mapping[str, KindSummary] = field(default_factory=dict)
     failure: str = ""
+    orders: int | None = None
+
+    @property
+    def orders_per_hour(self) -> float | None:
+        """The confirmed orders of an hour of such arrivals; None if no visit orders."""
+        return None if self.orders is None else HOUR_S * self.orders / self.arrivals_s if self.arrivals_s else 0.0
 
     @property
     def hit_ratio(self) -> float | None:
@@ -184,6 +202,7 @@ def summarize_record(lines: Sequence[AnyLine]) -> LoadSummary:
     count, failure = merged.get_total_count(), ends[-1].failure if ends else ""
     arrivals_s = min(planned_s, duration_s) if incomplete or failure else planned_s
     served = [second.served for second in seconds if second.at_s < arrivals_s and second.served is not None]
+    placed = kinds.get(PLACE_ORDER, KindSummary(0, 0, 0.0))
     return LoadSummary(
         requests=count,
         failed=errors.total(),
@@ -204,4 +223,5 @@ def summarize_record(lines: Sequence[AnyLine]) -> LoadSummary:
         served=sum(served) if served else None,
         kinds=kinds,
         failure=failure,
+        orders=placed.requests - placed.failed if any(header.order_share for header in headers) else None,
     )

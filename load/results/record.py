@@ -15,6 +15,7 @@ from hdrh.histogram import HdrHistogram
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
 from common.formats import Versioned
+from environments.model import Visit
 from load.results.files import write_whole
 from load.results.names import NAMES_MAX, OTHER_REQUESTS, LimitedNames
 
@@ -28,6 +29,7 @@ VISIT = "visit"
 CUT_OFF = "no response before the end of the run"
 # WordPress accepts one comment from an address every 15 s. The others are no failures, and no written comments.
 REFUSED_COMMENT = "comment, refused with HTTP 429"
+PLACE_ORDER = "place order"  # such a request succeeds only if the shop confirms the order
 STARTED = "load started"  # printed by the generator at second 0
 NOT_SAVED = "load was sent, but its record was not saved"  # printed by the generator, with the cause
 # Errors of this machine, not of the site: no free file descriptors, ports or buffers.
@@ -56,6 +58,11 @@ class QuickHistogram(HdrHistogram):  # type: ignore[misc]
 def histogram() -> QuickHistogram:
     """An empty histogram: one microsecond to one hour, three significant digits."""
     return QuickHistogram(LOWEST_US, HIGHEST_US, DIGITS)
+
+
+def compute_order_share(weights: Mapping[Any, float]) -> float:
+    """The share of visitors who order, by the weights of the kinds of visits."""
+    return weights[Visit.ORDER] / sum(weights.values()) if weights.get(Visit.ORDER) else 0.0
 
 
 class Line(BaseModel):
@@ -91,6 +98,11 @@ class RecordHeader(Line, Versioned):
     locustfile: Locustfile | None = None
     notes: tuple[str, ...] = ()
     access_log: str = ""
+
+    @property
+    def order_share(self) -> float:
+        """The share of visitors who order."""
+        return compute_order_share(self.weights)
 
 
 class Second(Line):
@@ -194,6 +206,13 @@ class LoadCounters:
             self._counts["failed"][second] += 1
         else:
             self._counts["served"][max(second, int(ended_s))] += 1
+
+    def count_rejection(self, name: str, intended_s: float, ended_s: float, error: str) -> None:
+        """Count a request as failed that was counted as successful, with the same times."""
+        second = int(intended_s)
+        self._errors[name][error] += 1
+        self._counts["failed"][second] += 1
+        self._counts["served"][max(second, int(ended_s))] -= 1
 
     def count_unsent(self, intended_s: float, why: str) -> None:
         """Count a visitor that the generator could not send, or not completely."""

@@ -91,6 +91,7 @@ def convert_to_json(lines: Sequence[AnyLine], summary: LoadSummary) -> dict[str,
             "throughput": summary.throughput,
             "under_way": summary.under_way,
             "failed_share": summary.failed_share,
+            "orders_per_hour": summary.orders_per_hour,
             "void": summary.invalid_reason,
         },
         "objective": dict(header.objective),
@@ -116,6 +117,14 @@ def describe_p95(summary: LoadSummary) -> str:
     """The p95 that the objective depends on; that of all requests would be the p95 of the many fast assets."""
     name, p95_ms = summary.slowest_kind
     return f"highest p95 {p95_ms:.0f} ms ({name})" if name else "no p95"
+
+
+def describe_orders(summary: LoadSummary) -> str:
+    """The confirmed orders in a sentence; empty if no visit orders."""
+    if summary.orders is None:
+        return ""
+    hourly = int(summary.orders_per_hour or 0)
+    return f"orders that the shop confirmed: {summary.orders} in {summary.arrivals_s:g} s, which is {hourly:,} an hour"
 
 
 def describe_unfinished(summary: LoadSummary) -> str:

@@ -109,12 +109,12 @@ class Client:
     ) -> None:
         """`site` is a URL's scheme, host and port; `timeout_s` limits connecting and each wait for data.
 
-        `heads` is a cache that all clients of the site share. With `past_cache`, requests without cookies of their own
-        get the one that passes a page cache by. `on_stored` is called for each response that such a cache had stored.
+        `heads` is a cache that all clients of the site share. With `past_cache`, requests without a header `Cookie`
+        get the cookie that passes a page cache by. `on_stored` is called for each response that it had stored.
         """
         self._site = site
         library = create_library_client(site, timeout_s, tls_context, user_agent, past_cache)
-        self._on_stored = on_stored
+        self._past_cache, self._on_stored = past_cache, on_stored
         self._connect = library._connection_pool._create_socket
         self._build_head = cache_heads(library._build_request, heads)
         self._open: tuple[socket, ResponseReader] | None = None
@@ -160,8 +160,7 @@ class Client:
         A connection that the site has closed is replaced first.
         """
         if self._jar is not None:
-            headers = Headers(headers)  # type: ignore[assignment]
-            self._jar.add_cookie_header(self._describe(method, path, headers))
+            headers = self._add_cookies(self._jar, method, path, headers)
         reader, arrived_s = self._transfer(method, path, body.encode() if isinstance(body, str) else body, headers)
         if reader.is_plain:
             return HttpResponse(reader.status, b"".join(reader.body), arrived_s, reader.head)
@@ -170,6 +169,15 @@ class Client:
             self._jar = self._jar or CookieJar()
             self._jar.extract_cookies(response, self._describe(method, path, Headers(headers)))  # type: ignore[arg-type]
         return HttpResponse(reader.status, response.content, arrived_s, reader.head)
+
+    def _add_cookies(self, jar: CookieJar, method: str, path: str, headers: Mapping[str, str]) -> Any:
+        """The site's cookies replace the library's default header, which passes the cache by."""
+        result = Headers(headers)
+        if "Cookie" not in result:
+            jar.add_cookie_header(self._describe(method, path, result))
+            if self._past_cache and "Cookie" in result:
+                result["Cookie"] = f"{result['Cookie']}; {BYPASS_HEADERS['Cookie']}"
+        return result
 
     def _describe(self, method: str, path: str, headers: Any) -> CompatRequest:
         return CompatRequest(f"{self._site}{path}", method, headers=headers)

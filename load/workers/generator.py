@@ -40,8 +40,10 @@ from common.cpu_priority import prioritize_thread
 from common.errors import describe_error
 from common.tls import create_tls_context
 from common.version import read_release
-from load.brake import Brake, compute_hopeless_percentile, explain_throttling
+from environments.model import Visit
+from load.brake import RATE_LIMIT, Brake, compute_hopeless_percentile, explain_throttling
 from load.plan import Plan
+from load.results.names import ERRORS_MAX, OTHER_ERRORS, LimitedNames, clean_text
 from load.results.record import (
     CUT_OFF,
     FILE,
@@ -61,9 +63,11 @@ from load.workers.arrivals import compute_arrivals, duration_s
 from load.workers.client import Client, RequestHeads
 from load.workers.locustfile_import import LocustfileError
 from load.workers.locustfile_visits import LocustfileVisits
+from load.workers.order import order
 from load.workers.page_check import PageCheck
 from load.workers.precise_timer import PreciseTimer
 from load.workers.visit import (
+    ASSET_NAME,
     OK,
     EditorJourneys,
     RequestFailed,
@@ -112,6 +116,7 @@ class VisitorBrowser:
         self._worker = worker
         self._seed = intended_s
         self._intended_s: float | None = intended_s
+        self._latest = VISIT, intended_s, intended_s  # the name and the times of a successful request
 
     def send(
         self,
@@ -147,8 +152,17 @@ class VisitorBrowser:
             raise self._count_failure(name, intended_s, failure)
         if response.status == HTTPStatus.TOO_MANY_REQUESTS:  # only comments expect it
             name = REFUSED_COMMENT
-        worker.counters.count_request(name, intended_s, worker.elapsed_s(response.arrived_s))
+        ended_s = worker.elapsed_s(response.arrived_s)
+        worker.counters.count_request(name, intended_s, ended_s)
+        if name != ASSET_NAME:
+            self._latest = name, intended_s, ended_s
         return response.content.decode(errors="replace")
+
+    def reject(self, error: str) -> RequestFailed:
+        """Count the latest request other than an asset as failed after all; returns the error to raise."""
+        kind = self._worker.rejections.admit(clean_text(error))
+        self._worker.counters.count_rejection(*self._latest, kind)
+        return RequestFailed(kind)
 
     def _count_failure(self, name: str, intended_s: float, kind: str) -> RequestFailed:
         """Count a failed request, and return the error for the caller to raise."""
@@ -215,6 +229,7 @@ class Worker:
         self.counters = LoadCounters()
         self.plan = plan
         self.waiting_for_site = 0
+        self.rejections = LimitedNames(ERRORS_MAX, OTHER_ERRORS, RATE_LIMIT)
         self._index = index
         self._started_s = time.monotonic()
         self._in_progress: set[RawGreenlet] = set()
@@ -230,8 +245,11 @@ class Worker:
             with gevent.Timeout(plan.timeout_s, exception=False):
                 journeys.prepare(self.url.netloc)
         functions = list_visit_functions(journeys, plan.pages, plan.folder, plan.assets_max)
-        self._functions = [functions[visit] for visit in plan.weights]
-        self._weights = list(itertools.accumulate(plan.weights.values()))
+        if plan.shop:
+            functions[Visit.ORDER] = partial(order, shop=plan.shop)
+        weights = {visit: weight for visit, weight in plan.weights.items() if weight}
+        self._functions = [functions[visit] for visit in weights]
+        self._weights = list(itertools.accumulate(weights.values()))
         if plan.replay:
             self._functions, self._weights = [partial(replay, log=plan.replay, assets_max=plan.assets_max)], [1.0]
         self._locustfile = plan.locustfile and LocustfileVisits(self, index, self._clients.create_client, stop_run)

@@ -28,7 +28,8 @@ LOGIN_WAIT_S = 10.0  # for the login of another editor
 # Names of requests. The response to a PAGE or a LOGGED_SEARCH need not be HTML: it may be a file or a feed.
 FRONT_PAGE, PAGE, LOGGED_SEARCH = "front page", "page", "search of the log"
 SEARCH_QUERY = re.compile(r"[?&]s=")
-WORDPRESS_PAGES = frozenset({FRONT_PAGE, "post", "search"})
+ASSET_NAME, PRODUCT, CART, CONFIRMATION = "asset", "product", "cart", "confirmation"
+WORDPRESS_PAGES = frozenset({FRONT_PAGE, "post", "search", PRODUCT, CART, "checkout", CONFIRMATION})
 ASSET_TYPES = "css|m?js|png|jpe?g|gif|svg|webp|avif|ico|woff2?"
 ASSET = re.compile(
     rf"""<(?:link|script|img)\b[^>]*?\b(?:href|src)=['"]([^'"?#]+\.(?i:{ASSET_TYPES})(?:[?#][^'"]*)?)['"]"""
@@ -78,6 +79,9 @@ class Browser(Protocol):
         Raises RequestNotSent, and RequestFailed without a response or for a status that is not in `expected`.
         """
 
+    def reject(self, error: str) -> RequestFailed:
+        """Count the latest request other than an asset as failed after all; returns the error to raise."""
+
     def cookies(self) -> dict[str, str]:
         """The cookies that the site has set."""
 
@@ -116,7 +120,7 @@ def load_assets(browser: Browser, paths: Sequence[str]) -> None:
     """Request each, also after one has failed, unless the site asks to slow down or the run is over."""
     for path in paths:
         try:
-            browser.send("asset", "GET", path)
+            browser.send(ASSET_NAME, "GET", path)
         except RequestFailed as error:
             if str(error) in (RATE_LIMIT, BOT_CHECK, CUT_OFF):
                 raise

@@ -37,6 +37,18 @@ function notify_unless_test($notify, $comment)
     return str_starts_with(get_comment($comment)->comment_content ?? '', 'haproof-load-') ? false : $notify;
 }
 
+/**
+ * A load test places thousands of orders. WooCommerce writes their e-mails, and none is sent.
+ *
+ * Their product starts with MARK of load/campaign.py. Only staff can name a product, and anybody can give an address.
+ */
+function mail_unless_test($callback, $email = null)
+{
+    $items = ($email->object ?? null) instanceof \WC_Order ? $email->object->get_items() : [];
+    $is_test = fn($item) => str_starts_with($item->get_name(), 'haproof-drill-load-');
+    return $items && count(array_filter($items, $is_test)) === count($items) ? '__return_true' : $callback;
+}
+
 function warn_without_mail(): void
 {
     $has_plugin = has_action('phpmailer_init') || has_filter('pre_wp_mail')
@@ -56,4 +68,5 @@ if (setting('mail')) {
 }
 add_hook('notify_moderator', 'Haproof\notify_unless_test', PHP_INT_MAX, 2);
 add_hook('notify_post_author', 'Haproof\notify_unless_test', PHP_INT_MAX, 2);
+add_hook('woocommerce_mail_callback', 'Haproof\mail_unless_test', PHP_INT_MAX, 2);
 add_hook('wp_mail_failed', fn($error) => error_log('cannot send an e-mail: ' . $error->get_error_message()));
