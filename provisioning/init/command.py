@@ -19,7 +19,15 @@ from common.command import spell
 from common.errors import expecting
 from common.formats import FORMAT
 from common.provider_interface import import_provider
-from environments.load import FOLDER, apply_changes, merge_settings, parse_environment, read_settings, validate_settings
+from environments.load import (
+    FOLDER,
+    apply_changes,
+    list_files,
+    merge_settings,
+    parse_environment,
+    read_settings,
+    validate_settings,
+)
 from environments.model import Environment, Hypervisor
 from environments.roles import Role
 from environments.secret import SecretMissing
@@ -44,6 +52,7 @@ from provisioning.session import open_session
 from provisioning.target.preflight import HypervisorFit
 
 ACCESS_KEYS = ("api_url", "ca", "token_id", "token")
+SHORT_TIMERS = "parts/short-timers"
 
 
 def run(name: str, design: str, given: Mapping[str, str], folder: Path) -> None:
@@ -63,7 +72,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
     file, designs = folder / f"{name}.toml", sorted(path.stem for path in FOLDER.glob("*.toml"))
     if design_name not in designs:
         raise NoAnswer(f"--design: expected one of {', '.join(designs)}")
-    released = read_settings(FOLDER / f"{design_name}.toml")
+    extends, released = _read_design(design_name)
     versions = read_supported_versions(released)
     inherited = merge_settings(released, versions) | {"name": name}
     try:
@@ -98,7 +107,7 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
     passwords = {key: secrets.create_password(key.replace("_", "-")) for key in ("admin_password", "database_password")}
     settings |= {
         "name": name,
-        "extends": [design_name],
+        "extends": extends,
         "without": ["helm", *without],
         "hypervisor": access | settings["hypervisor"],
         "ssh": {"private_key": secrets.create_ssh_key("id_ed25519")},
@@ -114,6 +123,14 @@ def write_file(name: str, design_name: str, questions: Questions, folder: Path) 
     with file.open("x", encoding="utf-8") as stream:
         stream.write(_render(settings))
     return file
+
+
+def _read_design(name: str) -> tuple[list[str], dict[str, Any]]:
+    """What a new site extends, and the settings of those files."""
+    design, timers = FOLDER / f"{name}.toml", FOLDER / f"{SHORT_TIMERS}.toml"
+    if timers in list_files(design):
+        return [name], read_settings(design)
+    return [name, SHORT_TIMERS], merge_settings(read_settings(design), read_settings(timers))
 
 
 def _connect(

@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from environments.backup_place import lacks_choice
-from environments.load import EnvironmentInvalid, find_environment, load_environment
+from environments.load import EnvironmentInvalid, find_environment, load_environment, read_settings
 from provisioning.actions.machines import TEMPLATE_TAG
 from provisioning.clients.proxmox import HypervisorError, Vm
 from provisioning.init.command import write_file
@@ -79,12 +79,31 @@ def test_file_itself_has_the_supported_versions(host, tmp_path, design):
     environment = init(tmp_path, design)
     text = (tmp_path / "blog.toml").read_text()
     written = tomllib.loads(text)
-    assert written["extends"] == [design]
+    assert written["extends"][0] == design
     assert (written["kubernetes"]["version"], written["kubernetes"]["containerd"]["version"]) == ("1.36", "2.3")
     assert (written["metallb"]["version"], written["hypervisor"]["template"]["debian"]) == ("0.16.2", 13)
     assert environment.ndb.packages.components == ("mysql-cluster-9.7-lts",)
     assert "172.31.0.1/" not in text
     assert "failCgroupV1" not in environment.kubernetes.kubelet
+
+
+@pytest.mark.parametrize(("design", "parts"), [("seed", ["parts/short-timers"]), ("ha-seed", [])])
+def test_new_site_has_the_timers_of_the_redundant_design_on_the_machines_of_its_own(host, tmp_path, design, parts):
+    environment = init(tmp_path, design)
+    assert tomllib.loads((tmp_path / "blog.toml").read_text())["extends"] == [design, *parts]
+    redundant = read_settings(find_environment("ha-seed"))["kubernetes"]
+    assert redundant["controller_manager"]["node-monitor-grace-period"] == "16s"
+    for table in ("kubelet", "controller_manager", "sysctls"):
+        assert getattr(environment.kubernetes, table) == redundant[table]
+    declared = {machine["name"] for machine in read_settings(find_environment(design))["machines"]}
+    assert {machine.name for machine in environment.machines} == {name for name in declared if "tunnel" not in name}
+
+
+@pytest.mark.parametrize("design", ["seed", "lab"])
+def test_baseline_designs_keep_the_timers_of_kubernetes(design):
+    kubernetes = read_settings(find_environment(design))["kubernetes"]
+    assert not kubernetes.keys() & {"controller_manager", "sysctls"}
+    assert kubernetes["kubelet"].keys() == {"evictionPressureTransitionPeriod"}
 
 
 def test_design_with_a_provider_gets_the_versions_from_it(host, tmp_path, monkeypatch):
@@ -93,7 +112,8 @@ def test_design_with_a_provider_gets_the_versions_from_it(host, tmp_path, monkey
     monkeypatch.setattr("provisioning.init.command.import_provider", lambda _: provider)
     environment = init(tmp_path, "lab", cloudflare_token="env:PVE_TOKEN")
     assert entered == [{"source": "build", "kubernetes": "1.36"}] == [environment.hypervisor.provider_options]
-    assert environment.kubernetes == load_environment(find_environment("supported")).kubernetes
+    (tmp_path / "expected.toml").write_text('extends = ["supported", "parts/short-timers"]')
+    assert environment.kubernetes == load_environment(tmp_path / "expected.toml").kubernetes
 
 
 def test_page_cache_is_offered_and_keeps_tunnel_machines_without_a_public_host(host, tmp_path):

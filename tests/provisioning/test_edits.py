@@ -12,7 +12,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from environments.load import FOLDER, EnvironmentInvalid, find_environment, merge_settings, parse_environment
+from environments.load import (
+    FOLDER,
+    EnvironmentInvalid,
+    find_environment,
+    merge_settings,
+    parse_environment,
+    read_settings,
+)
 from environments.model import Environment
 from provisioning.action import ActionFailed, BuildFailed, Interruption, NoConsent
 from provisioning.actions.updates import SitePatched
@@ -110,7 +117,7 @@ def use_one_data_node(raw: Raw) -> None:
 
 
 def remove_single_points_of_failure(raw: Raw) -> None:
-    raw.update(merge_settings(raw, tomllib.loads((FOLDER / "parts/redundancy.toml").read_text())))
+    raw.update(merge_settings(raw, read_settings(FOLDER / "parts/redundancy.toml") | {"extends": []}))
 
 
 EDITS: dict[str, Callable[[Raw], None]] = {
