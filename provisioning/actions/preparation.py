@@ -272,7 +272,17 @@ def create_node_job(
     hosts = {other.name: str(environment.address_from(machine, other)) for other in environment.machines}
     address = str(environment.address(machine))
     own = tuple(map(str, machine.addresses.values()))
-    return NodeJob(name=machine.name, address=address, role=machine.role, hosts=hosts, disks=dict(disks), addresses=own)
+    # Linux takes 63 characters, and sends them in clear text.
+    nfs_id = hashlib.sha256(f"{environment.identity}/{machine.name}".encode()).hexdigest()[:32]
+    return NodeJob(
+        name=machine.name,
+        address=address,
+        role=machine.role,
+        hosts=hosts,
+        disks=dict(disks),
+        addresses=own,
+        nfs_id=nfs_id,
+    )
 
 
 def virtual_address_jobs(

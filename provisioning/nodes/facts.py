@@ -47,6 +47,15 @@ class MissingKernelFeatures(Lines):
     )
 
 
+class NfsIdDiffers(Answer):
+    """Whether the kernel has a running NFS client that would present another id, and that the machine may change."""
+
+    def command(self, wanted: str, identifier: str, parameter: str) -> str:
+        """An identifier that was never written reads as `(null)`; the module's parameter counts then."""
+        present = f"$(grep -vx '(null)' {identifier} || cat {parameter})"
+        return f'test -w {identifier} && test "{present}" != {wanted} && echo yes || echo no'
+
+
 class HasCloudInit(Answer):
     """Whether cloud-init is installed."""
 

@@ -24,7 +24,7 @@ class NodeJob(JobPart):
     """A machine to prepare; `hosts` has the addresses at which it reaches all machines, by name.
 
     `disks` has the key of the disk in the VM's configuration for each directory with a disk of its own.
-    `addresses` are those of all its network cards.
+    `addresses` are those of all its network cards. `nfs_id` tells it from a machine of that name in another target.
     """
 
     name: str
@@ -33,6 +33,7 @@ class NodeJob(JobPart):
     hosts: dict[str, str]
     disks: dict[str, str] = {}
     addresses: tuple[str, ...] = ()
+    nfs_id: str
 
 
 class AptSourceJob(JobPart):

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from environments.roles import Role
-from provisioning.nodes import common, keepalived, kubernetes, ndb, nfs, page_cache, tunnel
+from provisioning.nodes import common, keepalived, kubernetes, ndb, nfs, nfs_client, page_cache, tunnel
 from provisioning.nodes.job import Job, NodeJob
 
 Prepare = Callable[[Job, NodeJob], None]
@@ -21,6 +21,7 @@ PREPARATIONS: dict[Role, Prepare] = {
 def prepare(job: Job, node: NodeJob) -> None:
     """Plan the operations of one machine: the common ones, then those of its role and of its virtual address."""
     common.prepare(node)
+    nfs_client.prepare(node)
     PREPARATIONS[node.role](job, node)
     page_cache.prepare(job, node)
     keepalived.prepare(job, node)

@@ -33,6 +33,7 @@ from provisioning.nodes import (
     kubernetes,
     ndb,
     nfs,
+    nfs_client,
     page_cache,
     roles,
     speaker,
@@ -205,7 +206,7 @@ class FakeHost:
         """Plan the operations of `prepare`."""
         names = ("daemon_reload", "directory", "file", "link", "packages", "put", "service", "shell", "sysctl", "user")
         operations = mock.Mock(**dict.fromkeys(names, self.operation))
-        for module in (common, helm, keepalived, kubernetes, ndb, nfs, page_cache, speaker, tunnel):
+        for module in (common, helm, keepalived, kubernetes, ndb, nfs, nfs_client, page_cache, speaker, tunnel):
             for name in ("host", "systemd", "server", "files", "apt", "atomic"):
                 if hasattr(module, name):
                     monkeypatch.setattr(module, name, self if name == "host" else operations)
