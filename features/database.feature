@@ -1,8 +1,9 @@
 @database
 Feature: The database
   P5: the database is replicated and tolerates the loss of a data node. P6: it lives outside of Kubernetes. P11: the
-  site's user comes only from the cluster's network and sees only its own schema, and the counters by which it waits for
-  the disks. P12: what is configured survives a reboot. P14: no confirmed write is lost in any power cut.
+  site's user comes only from the cluster's network and sees only its own schema, PHP's sessions, and the counters by
+  which it waits for the disks. P12: what is configured survives a reboot. P14: no confirmed write is lost in any power
+  cut.
 
   Rule: All members take part, and the data nodes hold replicas of each other
 

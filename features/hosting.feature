@@ -16,6 +16,7 @@ Feature: What a WordPress expects of its host
     Scenario: A PHP session goes on at every replica
       Given a page that counts a visitor's requests in a PHP session
       Then the count goes on from replica to replica
+      And requests that reach all replicas at once lose no count
 
     @acceptance
     Scenario: A scheduled post is published without visitors

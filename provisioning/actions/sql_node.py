@@ -13,6 +13,7 @@ from common.verdict import FailureSeen
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
+from provisioning.actions import session_table
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.ndb import NdbCluster, Running
 from provisioning.clients.ssh import CommandResult, Shell
@@ -40,6 +41,9 @@ def quote_schema(name: str) -> str:
 
 
 GRANT_CLOCK = f"GRANT SELECT, INSERT, UPDATE ON {quote_schema(table.SCHEMA)}.*"
+GRANT_SESSIONS = f"GRANT SELECT, INSERT, UPDATE, DELETE ON {quote_schema(session_table.SCHEMA)}.*"
+# The privileges of the site's account outside of its schema, by their purpose.
+FURTHER_GRANTS = {"read NDB's checkpoints": GRANT_CLOCK, "store PHP's sessions": GRANT_SESSIONS}
 
 
 class QueryRefused(ActionFailed, FailureSeen):
@@ -88,9 +92,9 @@ class Database:
     def grants(self) -> tuple[str, ...]:
         """The declared privileges of the site's account, as SHOW GRANTS prints them but without backticks."""
         account = f"{self.site.database_user}@{self.site.database_clients}"
-        schema = quote_schema(self.site.database).replace("`", "")
-        granted = ("GRANT USAGE ON *.*", f"GRANT ALL PRIVILEGES ON {schema}.*", GRANT_CLOCK.replace("`", ""))
-        own = tuple(f"{grant} TO {account}" for grant in granted)
+        schema = quote_schema(self.site.database)
+        granted = ("GRANT USAGE ON *.*", f"GRANT ALL PRIVILEGES ON {schema}.*", *FURTHER_GRANTS.values())
+        own = tuple(f"{grant.replace('`', '')} TO {account}" for grant in granted)
         # Accounts are in each server's own tables; with this privilege, the data nodes keep one for all SQL nodes.
         return (*own, f"GRANT {SHARED} ON *.* TO {account}") if len(self.nodes) > 1 else own
 
@@ -145,6 +149,10 @@ class Database:
     def has_clock(self) -> bool:
         """Whether the table exists by which writes wait for the disks, and is kept in memory only."""
         return bool(self.query(table.FIND_CLOCK))
+
+    def has_sessions(self) -> bool:
+        """Whether the table of PHP's sessions exists, and is in NDB."""
+        return bool(self.query(session_table.FIND_SESSIONS))
 
     def run_as_site_account(self, sql: str, *, machine: Machine, address: IPv4Address, password: str) -> CommandResult:
         """Run `sql` at `address` as the site's account, from `machine`; raises Unreachable.
@@ -238,11 +246,11 @@ class DatabaseDeclared:
             yield f"let {database.machine.name} take one id at a time", f"SET GLOBAL {RESERVED_IDS} = 1;\n"
         if not database.exists():
             yield f"create the database {site.database}", database.create_statement
-        if database is self.database and not database.has_clock():  # NDB gives it to the other SQL nodes
-            yield f"create the table {table.CLOCK}, by which writes wait for the disks", table.CREATE_CLOCK
+        if database is self.database:  # NDB gives them to the other SQL nodes
+            yield from self._list_missing_tables()
         share = f"GRANT {SHARED} ON *.* TO {account};\n" if len(database.nodes) > 1 else ""
-        grant_clock = f"{GRANT_CLOCK} TO {account};\n"
-        grant = f"GRANT ALL PRIVILEGES ON {quote_schema(site.database)}.* TO {account};\n{grant_clock}{share}"
+        further = "".join(f"{grant} TO {account};\n" for grant in FURTHER_GRANTS.values())
+        grant = f"GRANT ALL PRIVILEGES ON {quote_schema(site.database)}.* TO {account};\n{further}{share}"
         if not any((found.user, found.host) == (site.database_user, site.database_clients) for found in accounts):
             yield f"create the user {account}", f"CREATE USER {account} IDENTIFIED BY {password};\n{grant}"
             return
@@ -263,14 +271,24 @@ class DatabaseDeclared:
                 yield f"{step}; replicas use the old one until they are replaced", statement
         granted, declared = {*database.granted()}, {*database.grants}
         # Without REVOKE, which would fail the site's queries for a moment.
-        if missing := {grant for grant in declared - granted if grant.startswith(GRANT_CLOCK.replace("`", ""))}:
-            yield f"let {account} read NDB's checkpoints", grant_clock
-            granted |= missing
+        for purpose, statement in FURTHER_GRANTS.items():
+            if missing := {line for line in declared - granted if line.startswith(statement.replace("`", ""))}:
+                yield f"let {account} {purpose}", f"{statement} TO {account};\n"
+                granted |= missing
         if share and granted == {grant for grant in declared if SHARED not in grant}:
             yield f"share {account} with all SQL nodes", share
         elif granted != declared:
             revoke = f"REVOKE ALL PRIVILEGES, GRANT OPTION FROM {account};\n"
             yield f"limit {account} to its schema", revoke + grant
+
+    def _list_missing_tables(self) -> Iterator[tuple[str, str]]:
+        if not self.database.has_clock():
+            yield f"create the table {table.CLOCK}, by which writes wait for the disks", table.CREATE_CLOCK
+        if not self.database.has_sessions():
+            yield (
+                f"create the table {session_table.SESSIONS} in NDB, for PHP's sessions",
+                session_table.define_sessions(),
+            )
 
     @property
     def _mark(self) -> str:

@@ -9,7 +9,9 @@
 
 namespace Haproof\Saving;
 
-use function Haproof\setting;
+use function Haproof\connect;
+
+require_once __DIR__ . '/connection.php';
 
 /** On a connection of its own: that of `$wpdb` may be in a transaction, and is gone before PHP closes buffers. */
 final class Clock
@@ -29,11 +31,15 @@ final class Clock
     /** Why the last call has failed. */
     public string $problem = '';
 
+    public function __construct(private float $limit_s)
+    {
+    }
+
     /** Call it before the first write. Without `$may_retry`, it makes one attempt. */
     public function start(bool $may_retry): void
     {
         $this->slot = random_int(0, self::SLOTS - 1);
-        $this->repeat(fn() => $this->read_life(), $may_retry ? setting('wait_limit_s') : 0);
+        $this->repeat(fn() => $this->read_life(), $may_retry ? $this->limit_s : 0);
     }
 
     /** Whether all that was committed since `start` is on disk. False means unknown. */
@@ -59,7 +65,7 @@ final class Clock
             }
             $this->problem = 'NDB completes no checkpoint';
             return null;
-        }, setting('wait_limit_s'));
+        }, $this->limit_s);
     }
 
     /** The first result of `$attempt` that is not null; false if there is none in time. */
@@ -123,24 +129,10 @@ final class Clock
     /** Throws mysqli_sql_exception, whichever mode of reporting WordPress or a plugin has chosen. */
     private function run(string $sql)
     {
-        $this->connection ??= self::connect();
+        $this->connection ??= connect(self::TIMEOUT_S);
         if (!$result = @$this->connection->query($sql)) {
             throw new \mysqli_sql_exception($this->connection->error, $this->connection->errno);
         }
         return $result;
-    }
-
-    private static function connect(): \mysqli
-    {
-        preg_match('~^(.*?)(?::(\d+))?(?::(/.*))?$~', DB_HOST, $parts, PREG_UNMATCHED_AS_NULL);
-        [, $host, $port, $socket] = $parts;
-        $connection = mysqli_init();
-        $connection->options(MYSQLI_OPT_CONNECT_TIMEOUT, self::TIMEOUT_S);
-        $connection->options(MYSQLI_OPT_READ_TIMEOUT, self::TIMEOUT_S);
-        $connection->options(MYSQLI_INIT_COMMAND, 'SET autocommit = 1');
-        if (!@$connection->real_connect($host, DB_USER, DB_PASSWORD, null, (int) $port ?: null, $socket)) {
-            throw new \mysqli_sql_exception((string) $connection->connect_error);
-        }
-        return $connection;
     }
 }

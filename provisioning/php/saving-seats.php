@@ -8,7 +8,7 @@ use function Haproof\setting;
 /** The right to wait for long: a lock on a file of the replica, which ends with this object or with its process. */
 final class Seat
 {
-    private const PATIENCE_S = 3; // without a seat; less than the timeout of the readiness probe
+    public const PATIENCE_S = 3; // without a seat; less than the timeout of the readiness probe
 
     private $file = null;
 

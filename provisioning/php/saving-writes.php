@@ -22,6 +22,12 @@ function is_get(): bool
     return in_array($_SERVER['REQUEST_METHOD'] ?? '', ['GET', 'HEAD'], true);
 }
 
+/** Whether the request can carry more than an address of a page: a form, or a link with parameters. */
+function may_send_data(): bool
+{
+    return !is_get() || $_GET;
+}
+
 function is_anonymous_get(): bool
 {
     return is_get() && !preg_grep('/^wordpress_logged_in_/', array_keys($_COOKIE));

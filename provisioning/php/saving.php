@@ -6,14 +6,13 @@ namespace Haproof\Saving;
 use function Haproof\add_hook;
 use function Haproof\call_before_headers;
 use function Haproof\open_lasting_buffer;
+use function Haproof\setting;
 
 require_once __DIR__ . '/hooks.php';
+require_once __DIR__ . '/saving-responses.php';
 require_once __DIR__ . '/saving-seats.php';
 require_once __DIR__ . '/saving-writes.php';
 
-const UNKNOWN = 'Your change may not have been saved. Check before you send it again.';
-const REFUSED = 'Your change was not saved, because the database is slow. Send it again in a minute.';
-const BUFFER_BYTES_MAX = 2 ** 20;
 const OFFLINE_PAYMENTS = ['', 'bacs', 'cheque', 'cod'];
 
 /** The writes of one request, and the ways by which something can leave it. */
@@ -32,6 +31,9 @@ final class Gate
         $gate = new self();
         add_hook('query', [$gate, 'follow_statement'], PHP_INT_MAX);
         add_hook('haproof_database_handle', fn() => $gate->follow_handle(), 10, 0);
+        // Sessions have a connection of their own.
+        add_hook('haproof_before_write', fn() => $gate->note_write(), 10, 0);
+        add_hook('haproof_write_failed', fn() => $gate->has_failed = true, 10, 0);
         add_hook('template_redirect', fn() => $gate->recognise_reader(), PHP_INT_MAX, 0);
         // A plugin that replaces `wp_mail` may apply only the first filter. Others send from the second one.
         $no_recipients = ['to' => [], 'headers' => ''];
@@ -63,7 +65,7 @@ final class Gate
     /** With `$wpdb->dbh`, a plugin can write at any later time, past the filter. */
     private function follow_handle(): void
     {
-        $this->has_handle = !is_get() || $_GET;
+        $this->has_handle = may_send_data();
         $this->note_use_of_handle();
     }
 
@@ -76,7 +78,7 @@ final class Gate
     {
         if (!$this->clock) {
             require_once __DIR__ . '/saving-clock.php';
-            $this->clock = new Clock();
+            $this->clock = new Clock(setting('wait_limit_s'));
             $this->clock->start(!$this->readers_status && !(is_anonymous_get() && !$_GET));
         }
         $this->has_unsaved_writes = true;
@@ -207,17 +209,6 @@ final class Gate
 function is_background(): bool
 {
     return PHP_SAPI === 'cli' || ($_SERVER['SCRIPT_NAME'] ?? '') === '/wp-cron.php';
-}
-
-/** Replaces all headers, such as a redirect and cookies, and returns the body. Editors show the message of JSON. */
-function start_error(string $message, bool $is_json): string
-{
-    header_remove();
-    header('HTTP/1.1 503 Service Unavailable');
-    header('Cache-Control: no-store');
-    header('Content-Type: ' . ($is_json ? 'application/json' : 'text/plain') . '; charset=UTF-8');
-    $error = ['code' => 'haproof_not_saved', 'message' => $message, 'data' => ['status' => 503]];
-    return $is_json ? json_encode($error) : "$message\n";
 }
 
 // Before WordPress runs, it is certain that nothing has happened.

@@ -1,5 +1,6 @@
 #!/bin/sh
-# The command of a replica: prepares the shared volume, starts the scheduler, and runs the image's entrypoint.
+# The command of a replica: prepares the shared volume, starts the scheduler and the keeper of sessions, and
+# runs the image's entrypoint.
 set -eu
 
 volume=/var/www/html
@@ -10,6 +11,7 @@ as_site() {
 }
 
 as_site sh /etc/haproof/fill-volume.sh
-as_site mkdir -p -m 700 $volume/.haproof-sessions || true # only sessions need it
+as_site mkdir -p -m 700 $volume/.haproof-sessions || true # see sessions.ini
 as_site php /etc/haproof/scheduler.php &
+while :; do as_site php /etc/haproof/sessions-keeper.php || sleep 1; done &
 exec docker-entrypoint.sh "$@"

@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import requests
@@ -77,6 +78,19 @@ def session_goes_on(session_page: str, replicas: tuple[Pod, ...], replica_tunnel
             f"expected the session to count {number}, found status {reply.status_code}: {summarize_page(reply.text)}",
         )
     assert_no_failures(failures)
+
+
+@then("requests that reach all replicas at once lose no count")
+def session_is_locked(session_page: str, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels) -> None:
+    """Each replica gets two requests of one session."""
+    first = replica_tunnels.at(replicas[0])
+    first.request("GET", session_page)
+    visitors = [replica_tunnels.at(replica, first) for replica in (*replicas, *replicas)]
+    with ThreadPoolExecutor(len(visitors)) as pool:
+        statuses = list(pool.map(lambda visitor: visitor.request("GET", session_page).status_code, visitors))
+    reply, expected = first.request("GET", f"{session_page}?end"), len(visitors) + 2
+    found = f"{summarize_page(reply.text)}, after the statuses {statuses}"
+    assert reply.text == str(expected), f"expected the session to count all {expected} requests, found {found}"
 
 
 @when("a post is scheduled for now", target_fixture="scheduled_post")

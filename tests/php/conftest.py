@@ -17,6 +17,7 @@ from steps.site.scripts import DELETE_FOLDERS, ReplicaShell, TemporaryFiles
 from steps.site.wordpress import MARK
 from tests.support.live_edge import cloudflared, live_edge
 from tests.support.live_site import live_site, private_network, run_mail_server, use_loopback
+from tests.support.sessions import create_table
 
 REPLICA = Pod("replica", "127.0.0.1", "worker")
 
@@ -48,6 +49,7 @@ def site(edge, inbox, tmp_path_factory):
         mock.patch("steps.site.scripts.execute", running.execute),
         mock.patch("provisioning.actions.updates.execute", running.execute),
     ):
+        create_table()
         yield running
 
 

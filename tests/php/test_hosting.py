@@ -12,12 +12,13 @@ import pytest
 from common.poll import poll
 from load.workers.visit import COMMENT_MARK
 from provisioning.actions import updates
+from provisioning.actions.session_table import SESSIONS
 from provisioning.actions.site import create_manifests
 from provisioning.php import extra_configuration
 from steps.cluster.pods import Pod
 from steps.site import hosting
 from steps.site.wordpress import read_page
-from tests.sabotage.layers.hosting import WRONG_MAIL_PASSWORD
+from tests.sabotage.layers.hosting import LOCAL_SESSIONS, WRONG_MAIL_PASSWORD
 from tests.support.live_site import query
 
 pytestmark = pytest.mark.emulation
@@ -92,18 +93,21 @@ def test_sessions_scenario_with_a_new_replica_for_each_request(site, files, cont
 
     page = hosting.serve_session_page(files)
     hosting.session_goes_on(page, REPLICAS, replace_replica())
+    assert not query(f"SELECT 1 FROM {SESSIONS}")
     assert not list((site.volume / ".haproof-sessions").iterdir())
-    without_settings = [variable for variable in container["env"] if variable["name"] != "PHP_INI_SCAN_DIR"]
     with pytest.raises(AssertionError, match="expected the session to count 2, found status 200: 1"):
-        hosting.session_goes_on(page, REPLICAS, replace_replica(env=without_settings))
+        hosting.session_goes_on(page, REPLICAS, replace_replica(args=[*container["args"], *LOCAL_SESSIONS]))
 
 
-def test_session_files_are_not_served(site, files):
-    visitor = site.visit()
-    visitor.request("GET", hosting.serve_session_page(files))
-    path = f".haproof-sessions/sess_{visitor.session.cookies['PHPSESSID']}"
-    assert (site.volume / path).exists()
-    assert visitor.request("GET", f"/{path}").status_code == 403
+def test_simultaneous_requests_scenario(files, tunnels):
+    page = hosting.serve_session_page(files)
+    hosting.session_is_locked(page, REPLICAS, tunnels)
+    unlocked = (
+        "session_start(); $n = ($_SESSION['n'] ?? 0) + 1; session_write_close(); usleep(500000); session_start();"
+    )
+    (page,) = files.write("/", f"<?php {unlocked} echo $_SESSION['n'] = $n;", "unlocked.php")
+    with pytest.raises(AssertionError, match="expected the session to count all 4 requests, found 3"):
+        hosting.session_is_locked(page, REPLICAS, tunnels)
 
 
 @pytest.fixture

@@ -171,6 +171,7 @@ def test_third_database_password_interrupts_visitors(environment: Environment, *
         "ready": True,
         "exists": True,
         "has_clock": True,
+        "has_sessions": True,
         "reserves_ids": False,
         "passwords": (has_second_password, "mark"),
         "admits": False,

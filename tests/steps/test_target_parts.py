@@ -158,6 +158,7 @@ def test_grants_on_schema_with_underscore_are_recognised(environment: Environmen
     account, shell = "`wordpress`@`172.31.0.%`", mock.Mock()
     rows = f"GRANT USAGE ON *.* TO {account}\nGRANT ALL PRIVILEGES ON `word\\_press`.* TO {account}\n"
     rows += f"GRANT SELECT, INSERT, UPDATE ON `haproof\\_clock`.* TO {account}\n"
+    rows += f"GRANT SELECT, INSERT, UPDATE, DELETE ON `haproof\\_sessions`.* TO {account}\n"
     shell.check = lambda _, command, **__: rows if "--raw" in command else rows.replace("\\", "\\\\")
     database = Database(environment.model_copy(update={"wordpress": site}), shell)
     assert database.granted() == database.grants

@@ -29,7 +29,7 @@ from provisioning.action import Action, ActionFailed
 from provisioning.actions.machines import REMOVED_TAG
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.settings import password_digest
-from provisioning.actions.sql_node import GRANT_CLOCK
+from provisioning.actions.sql_node import FURTHER_GRANTS
 from provisioning.backup.rebuild import STAGING, SiteSource
 from provisioning.build import Reporter, run_actions
 from provisioning.clients.cloudflare import ORIGIN_TIMEOUTS, IngressRule, Record, Tunnel
@@ -97,6 +97,7 @@ class Store:
 
     schemas: dict[str, Site | None] = field(default_factory=dict)
     has_clock: bool = False
+    has_sessions: bool = False
 
 
 @dataclass
@@ -130,7 +131,7 @@ class Disk:
     grants: dict[str, str] = field(default_factory=dict)
     marks: dict[str, str] = field(default_factory=dict)
     shared_accounts: set[str] = field(default_factory=set)
-    clock_accounts: set[str] = field(default_factory=set)
+    further_grants: dict[str, set[str]] = field(default_factory=dict)
     virtual_addresses: tuple[str, ...] = ()
     target_record: str = ""
     restored: str = ""
@@ -825,13 +826,12 @@ class Commands:
         if user not in disk.shared_accounts:
             return
         for other in (guest.disk for guest in self.target.list_guests_with("mysql") if guest.disk is not disk):
-            for attribute in ("accounts", "grants", "marks"):
+            for attribute in ("accounts", "grants", "further_grants", "marks"):
                 own_values, other_values = getattr(disk, attribute), getattr(other, attribute)
                 other_values.pop(user, None)
                 if user in own_values:
                     other_values[user] = copy.copy(own_values[user])
             other.shared_accounts.add(user)
-            other.clock_accounts = other.clock_accounts - {user} | disk.clock_accounts & {user}
 
     def _run_statement(  # noqa: PLR0911, PLR0912, PLR0915 - one case for each statement
         self, statement: str, store: Store | None, disk: Disk
@@ -856,8 +856,13 @@ class Commands:
             case ["CREATE", "DATABASE", *_, "`haproof_clock`"]:
                 assert store is not None
                 store.has_clock = True
+            case ["SELECT", "engine", *_]:
+                return ["ndbcluster"] if store and store.has_sessions else []
+            case ["CREATE", "DATABASE", *_, "`haproof_sessions`"]:
+                assert store is not None
+                store.has_sessions = True
             case ["GRANT", "SELECT,", *_]:
-                disk.clock_accounts.add(name)
+                disk.further_grants.setdefault(name, set()).add(statement.strip().partition(" TO ")[0])
             case ["SELECT", "table_name", *_] if "engine <> 'ndbcluster'" in statement:
                 return sorted(disk.local_tables)
             case ["SELECT", "table_name", *_]:
@@ -878,8 +883,8 @@ class Commands:
                 schema = disk.grants.get(name, "")
                 grants = [f"GRANT USAGE ON *.* TO {name}@172.31.0.%"]
                 grants += [f"GRANT NDB_STORED_USER ON *.* TO {name}@172.31.0.%"] if name in disk.shared_accounts else []
-                if name in disk.clock_accounts:
-                    grants.append(f"{GRANT_CLOCK} TO {name}@172.31.0.%")
+                further = disk.further_grants.get(name, ())
+                grants += [f"{grant} TO {name}@172.31.0.%" for grant in FURTHER_GRANTS.values() if grant in further]
                 return [*grants, f"GRANT ALL PRIVILEGES ON {schema}.* TO {name}@172.31.0.%"] if schema else grants
             case ["CREATE", "DATABASE", *_]:
                 schema = statement.split("`")[1]
@@ -894,7 +899,7 @@ class Commands:
             case ["REVOKE", *_]:
                 disk.grants.pop(name, None)
                 disk.shared_accounts.discard(name)
-                disk.clock_accounts.discard(name)
+                disk.further_grants.pop(name, None)
             case ["GRANT", "NDB_STORED_USER", *_]:
                 disk.shared_accounts.add(name)
             case ["GRANT", *_]:

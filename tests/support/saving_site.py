@@ -18,7 +18,8 @@ import requests
 from common.poll import NotYet, poll
 from environments.model import Environment
 from environments.sections.storage import CHECKPOINT_INTERVAL_MIN_MS
-from provisioning.actions.sql_node import GRANT_CLOCK, Database
+from provisioning.actions.session_table import define_sessions
+from provisioning.actions.sql_node import FURTHER_GRANTS, Database
 from provisioning.clients.ssh import CommandResult
 from provisioning.durability.clock import READ_EPOCH
 from provisioning.durability.table import CLOCK, CREATE_CLOCK
@@ -161,7 +162,7 @@ class SavingSite:
 def create_account(server: LiveNdb) -> None:
     server.query(
         "CREATE USER wordpress IDENTIFIED BY 'secret'; GRANT ALL ON wordpress.* TO wordpress; "
-        f"{GRANT_CLOCK} TO wordpress"
+        + "".join(f"{grant} TO wordpress; " for grant in FURTHER_GRANTS.values())
     )
 
 
@@ -188,7 +189,7 @@ def saving_site(environment: Environment, folder: Path) -> Iterator[SavingSite]:
         )
         cluster.query(f"{database.create_statement} CREATE TABLE wordpress.wp_trials (id varchar(40) PRIMARY KEY)")
         create_account(cluster)
-        cluster.query(CREATE_CLOCK)
+        cluster.query(CREATE_CLOCK + define_sessions())
         (folder / "container").mkdir()
         site.volume.mkdir()
         shutil.chown(site.volume, 33, 33)

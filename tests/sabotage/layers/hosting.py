@@ -7,10 +7,10 @@ from typing import Any
 
 from provisioning.actions.site import NAME, create_manifests
 from tests.sabotage.harness import MutationHarness
-from tests.sabotage.layers.site import EMPTY_DIR, NO_EMPTY_DIR, UPLOADS, install_plugin, patch_pods
+from tests.sabotage.layers.site import install_plugin, patch_pods
 from tests.sabotage.mutation import Mutation, TargetChange
 
-SESSIONS = "/var/www/html/.haproof-sessions"
+LOCAL_SESSIONS = ("-c", "php_value auto_prepend_file none", "-c", "php_value session.save_path /tmp")
 WRONG_MAIL_PASSWORD = 'add_action("phpmailer_init", fn($mailer) => $mailer->Password = "another");'
 
 
@@ -37,7 +37,7 @@ MUTATIONS = (
         "sessions-on-the-pods-disk",
         ("A PHP session goes on at every replica",),
         "expected the session to count 2, found status 200: 1",
-        patch_pods(EMPTY_DIR.replace(UPLOADS, SESSIONS), NO_EMPTY_DIR.replace(UPLOADS, SESSIONS)),
+        change_container("args", lambda args: [*args, *LOCAL_SESSIONS]),
         may=("P3", "P4"),  # the Deployment is not as declared
     ),
     Mutation(
