@@ -43,6 +43,7 @@ def open_shop(cluster: LiveNdb, stack: ExitStack, name: str, plugin: Path) -> tu
     site = PluginSite.install(cluster, folder, re.sub(r"\W+", "_", name), build_current_image())
     site.add_plugins([plugin], [SCRIPTS / "profile.php"])
     stack.enter_context(site.serving())
+    site.open_first_pages()
     product = Product.create(site, stock=10_000)
     for _ in range(WARM_UP_ROUNDS):
         place_order(site, product)

@@ -15,9 +15,9 @@ from load import campaign
 from load.leftovers import delete_written_content
 from provisioning.clients.ssh import CommandResult
 from tests.load.test_load_command import run_command
-from tests.plugins.test_real_plugins import FIRST_PAGES, FOLDER, pytestmark, require_plugin  # noqa: F401 - markers
+from tests.plugins.test_real_plugins import FOLDER, pytestmark, require_plugin  # noqa: F401 - markers
 from tests.support.current_wordpress import build_current_image
-from tests.support.live_plugins import PluginSite
+from tests.support.live_plugins import FIRST_PAGES, PluginSite
 from tests.support.shop_target import aim_at_shop
 
 STEPS = ("product", "add to cart", "cart", "checkout", "address", "place order", "confirmation")

@@ -16,8 +16,6 @@ FOLDER = os.environ.get("HAPROOF_PLUGINS")
 pytestmark = [pytest.mark.plugins, pytest.mark.skipif(not FOLDER, reason="needs a folder: make plugins PLUGINS=FOLDER")]
 # Errors that plugins also get on InnoDB, when they look for a table or repeat a migration.
 HARMLESS = re.compile("Duplicate (column|key) name|check that column/key exists")
-# Many plugins finish their installation on the next page of the administration.
-FIRST_PAGES = ("/wp-admin/plugins.php", "/wp-admin/plugins.php", "/")
 
 
 def list_plugins() -> list[Path]:
@@ -129,10 +127,8 @@ class UsesOfPlugins:
 def site(cluster, tmp_path_factory):
     site = PluginSite.install(cluster, tmp_path_factory.mktemp("real"), "plugins", build_current_image())
     site.add_plugins(list_plugins(), [SCRIPTS / "barrier.php"])
-    with site.serving(), site.open_browser() as browser:
-        site.log_in(browser)
-        for path in FIRST_PAGES:
-            assert browser.get(f"{site.url}{path}", allow_redirects=False).status_code < 400, site.log[-2000:]
+    with site.serving():
+        site.open_first_pages()
         yield site
 
 

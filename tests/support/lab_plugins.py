@@ -22,7 +22,7 @@ from provisioning.session import Session
 from steps.site.wordpress import AS_SITE, FILES
 from tests.support.current_wordpress import SERIES, build_current_image
 from tests.support.live_lab import wait_until_healthy
-from tests.support.live_plugins import SCRIPTS, SiteWithPlugins
+from tests.support.live_plugins import FIRST_PAGES, SCRIPTS, SiteWithPlugins
 
 SCRIPTS_ON_SITE = ".haproof-tests"  # Apache serves no hidden folder
 TIMEOUT_S = 600  # an activation creates up to 34 tables
@@ -115,3 +115,5 @@ class LabSite(SiteWithPlugins):
         names = poll("the plugins in the administration", find_plugins, timeout_s=120, interval_s=5)
         for plugin in plugins:
             administrator._rest("POST", f"plugins/{names[plugin.name]}", json={"status": "active"}, timeout_s=TIMEOUT_S)
+        for path in FIRST_PAGES:  # new plugins redirect these to their setup
+            assert administrator.request("GET", path, timeout_s=TIMEOUT_S).status_code < 400, self.log[-2000:]

@@ -22,6 +22,8 @@ from tests.support.processes import list_children
 ROOT = Path(__file__).parents[2]
 SCRIPTS = ROOT / "tests/plugins/php"
 PASSWORD = "a password for tests"
+# Many plugins finish their installation on the next page of the administration. WooCommerce selects its order tables.
+FIRST_PAGES = ("/wp-admin/plugins.php", "/wp-admin/plugins.php", "/")
 
 
 class SiteWithPlugins:
@@ -63,6 +65,12 @@ class PluginSite(SiteWithPlugins):
         for folder in folders:
             shutil.copytree(folder, self.root / "wp-content/plugins" / folder.name, dirs_exist_ok=True)
             assert self.run("activate", folder.name) is None, folder.name
+
+    def open_first_pages(self) -> None:
+        with self.open_browser() as browser:
+            self.log_in(browser)
+            for path in FIRST_PAGES:
+                assert browser.get(f"{self.url}{path}", allow_redirects=False).status_code < 400, self.log[-2000:]
 
     @property
     def root(self) -> Path:

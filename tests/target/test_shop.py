@@ -17,7 +17,7 @@ from chaos.record.services import create_visitor_probes, learn_content
 from common.poll import poll
 from load.disruptions import MachineOutage, keep_outage
 from provisioning.session import open_session
-from tests.plugins.test_real_plugins import FIRST_PAGES, FOLDER, UsesOfPlugins, list_plugins, require_plugin
+from tests.plugins.test_real_plugins import FOLDER, UsesOfPlugins, list_plugins, require_plugin
 from tests.support.lab_plugins import TIMEOUT_S, LabSite
 from tests.support.live_lab import wait_until_healthy
 from tests.support.shop import Customer, NotOrdered, Product, list_orders
@@ -87,8 +87,6 @@ def site(say):
     site.install(list_plugins())
     site.run("permalinks", "/%postname%/")
     administrator = site.log_in(requests.Session())
-    for path in FIRST_PAGES:  # new plugins redirect these to their setup
-        assert administrator.request("GET", path, timeout_s=TIMEOUT_S).status_code < 400, site.log[-2000:]
     # This page writes .htaccess.
     assert administrator.request("GET", "/wp-admin/options-permalink.php", timeout_s=TIMEOUT_S).status_code == 200
     return site

@@ -17,8 +17,8 @@ from common.poll import poll
 from environments.roles import Role
 from provisioning.session import open_session
 from steps.site.page_cache import TOOLBAR, Caches, await_stored, check_own_pages, find_woocommerce
-from tests.plugins.test_real_plugins import FIRST_PAGES, FOLDER
-from tests.support.lab_plugins import TIMEOUT_S, LabSite
+from tests.plugins.test_real_plugins import FOLDER
+from tests.support.lab_plugins import LabSite
 from tests.support.live_lab import wait_until_healthy
 from tests.support.shop import Product
 from tests.target.test_owner import run
@@ -36,9 +36,6 @@ def site(pytestconfig):
     environment = site.session.environment
     assert (environment.hypervisor.provider, len(environment.cache_machines)) == ("lab", 2)
     site.install([Path(FOLDER) / "woocommerce"])
-    administrator = site.log_in(requests.Session())
-    for path in FIRST_PAGES:
-        assert administrator.request("GET", path, timeout_s=TIMEOUT_S).status_code < 400, site.log[-2000:]
     Product.create(site, stock=10)
     assert find_woocommerce(connect_reader(environment)), "the scenario would use only its own cart"
     return site

@@ -49,8 +49,9 @@ WRONG_CLIENTS = {
 
 @pytest.fixture(scope="module")
 def env(tmp_path_factory):
-    session = open_session(DESIGN)
-    LabSite(session).install([plugin for plugin in list_plugins() if plugin.name == "woocommerce"])
+    site = LabSite(open_session(DESIGN))
+    site.install([plugin for plugin in list_plugins() if plugin.name == "woocommerce"])
+    assert "wp_wc_orders" in site.list_engines(), "the shop is not one of today"
     file = tmp_path_factory.mktemp("shop") / "shop.toml"
     file.write_text(f"extends = [{json.dumps(DESIGN)}]\n[wordpress]\ntest_shop = true\n")
     return str(file)
