@@ -46,6 +46,7 @@ OTHER_FILES = {
 CONFIG = """\
 NFS_CORE_PARAM { Protocols = 3; Enable_NLM = false; Enable_RQUOTA = false; }
 NFSv4 { Graceless = true; }
+MDCACHE { Dir_Chunk = 0; }  # as in ganesha.conf.j2
 """
 EXPORT = f"""\
 EXPORT {{{{

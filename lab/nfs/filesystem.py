@@ -6,6 +6,7 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, TypeVar
@@ -111,30 +112,42 @@ class NameCache:
 
 
 class KernelCache:
-    """What the kernel has cached: each file's size, and the file's version when its pages were read."""
+    """What the kernel has cached: each file's size, and the file's version when its pages were read.
+
+    The kernel caches by path, also after another client has put another file there.
+    """
 
     def __init__(self) -> None:
+        self._handles: dict[str, bytes] = {}
         self._sizes: dict[bytes, int] = {}
         self._versions: dict[bytes, tuple[int, int, int]] = {}
 
-    def told(self, node: Node) -> None:
+    def told(self, path: str, node: Node) -> None:
         """Record the attributes that the kernel has received."""
-        if len(self._sizes) > CACHED_MAX:
+        if max(len(self._sizes), len(self._handles)) > CACHED_MAX:
             self._sizes.clear()
+            self._handles.clear()
+        if self._handles.get(path) != node.handle:
+            self._versions.pop(node.handle, None)
+        self._handles[path] = node.handle
         self._sizes[node.handle] = node.attributes.size
 
     def wrote(self, handle: bytes, end: int) -> None:
         """Record a write: the kernel now assumes that the file has at least `end` bytes."""
         self._sizes[handle] = max(end, self._sizes.get(handle, 0))
 
-    def opened(self, handle: bytes, now: Attributes) -> tuple[bool, bool]:
-        """Whether the kernel's size of the file is current, and whether its cached pages are."""
+    def has_size(self, path: str, handle: bytes, now: Attributes) -> bool:
+        """Whether the kernel's size of the file is current."""
+        return self._handles.get(path) == handle and self._sizes.get(handle) == now.size
+
+    def opened(self, handle: bytes, now: Attributes) -> bool:
+        """Whether the kernel's cached pages of the file are current."""
         version = (now.size, now.mtime_ns, now.ctime_ns)
         if len(self._versions) > CACHED_MAX:
             self._versions.clear()
         same = self._versions.get(handle) == version
         self._versions[handle] = version
-        return self._sizes.get(handle) == now.size, same
+        return same
 
 
 class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no types
@@ -157,6 +170,7 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
         self._next = 0
         self._lock = threading.Lock()
         self._callers: dict[int, tuple[float, Caller]] = {}
+        self._repeated: set[tuple[int, str]] = set()  # the thread and the path of each `open` that the kernel repeats
 
     def __call__(self, operation: str, *arguments: Any) -> Any:
         """Run an operation; errors without an errno become EIO."""
@@ -233,19 +247,19 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
 
     def getattr(self, path: str | None, fi: Any = None) -> dict[str, int]:
         """Read the attributes from the server each time: the kernel has its own cache."""
-        caller = self._caller()
+        caller, path = self._caller(), path or "/"
         if fi is not None and (opened := self._open.get(fi.fh)):
-            return self._told(Node(opened.handle, self._server.attributes(opened.handle, caller)))
+            return self._told(path, Node(opened.handle, self._server.attributes(opened.handle, caller)))
         try:
-            return self._told(self._at(path or "/", caller, fresh=True))
+            return self._told(path, self._at(path, caller, fresh=True))
         except OSError as error:
             if error.errno != errno.ESTALE:
                 raise
         self._names.clear()
-        return self._told(self._at(path or "/", caller, fresh=True))
+        return self._told(path, self._at(path, caller, fresh=True))
 
-    def _told(self, node: Node) -> dict[str, int]:
-        self._cached.told(node)
+    def _told(self, path: str, node: Node) -> dict[str, int]:
+        self._cached.told(path, node)
         return to_stat(node.attributes)
 
     def access(self, path: str, amode: int) -> None:
@@ -373,18 +387,30 @@ class FileSystem(fusepy.Operations):  # type: ignore[misc]  # the module has no 
     def open(self, path: str, fi: Any) -> None:
         """Open a file with its current content (close-to-open).
 
-        FUSE's reply to an open has no file size: when the kernel's size is wrong, its cache is bypassed.
+        FUSE's reply cannot correct the kernel's size of the file, or tell it that the name is gone. After ESTALE, the
+        kernel looks the path up again and repeats the call. If the size is wrong again, its cache is bypassed.
         """
-        caller = self._caller()
+        caller, attempt = self._caller(), (fusepy.fuse_get_context()[2], path)
+        is_repeated = attempt in self._repeated
+        self._repeated.discard(attempt)
 
-        def opened(node: Node) -> None:
+        def opened(node: Node) -> bool:
             if self._asks_access:
                 require_access(self._server, node, NEEDED_TO_OPEN[fi.flags & os.O_ACCMODE], caller)
-            sized, same = self._cached.opened(node.handle, self._server.attributes(node.handle, caller))
+            now = self._server.attributes(node.handle, caller)
+            sized = self._cached.has_size(path, node.handle, now)
+            if not sized and not is_repeated:
+                self._repeated.add(attempt)
+                return False
+            same = self._cached.opened(node.handle, now)
             fi.keep_cache, fi.direct_io = int(sized and same), int(not sized)
             self._opened(node.handle, caller, fi, bypasses_cache=not sized)
+            return True
 
-        self._with(path, opened, caller)
+        with suppress(FileNotFoundError):
+            if self._with(path, opened, caller):
+                return
+        raise OSError(errno.ESTALE, "the kernel's cache is out of date")
 
     def create(self, path: str, mode: int, fi: Any) -> None:
         """Create and open a file; with O_EXCL, it must not exist yet."""
