@@ -128,6 +128,7 @@ def create_manifests(
             *({"name": name, "value": value} for name, value in variables.items()),
             {"name": "WORDPRESS_DB_PASSWORD", "valueFrom": {"secretKeyRef": {"name": SECRET, "key": "password"}}},
             {"name": "HAPROOF_NODE", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}},
+            {"name": "HAPROOF_ADDRESS", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "status.podIP"}}},
         ],
         "ports": [{"containerPort": 80, "protocol": "TCP", "name": "wordpress"}],
         "startupProbe": STARTUP_PROBE,

@@ -8,8 +8,10 @@ import shlex
 from pathlib import Path
 from typing import Any
 
+from common.page_cache import BYPASS_COOKIE_NAME
 from environments.model import Environment
 from environments.roles import Role
+from provisioning.page_cache.names import IGNORED_COOKIES
 
 SOURCES = Path(__file__).parent
 FOLDER = "/etc/haproof"  # in the replicas
@@ -69,6 +71,7 @@ def create_settings(environment: Environment) -> dict[str, Any]:
         "vip": str(site.vip),
         "hosts": [edge.public_host, *edge.former_hosts] if edge else [],
         "open_paths": OPEN_PATHS,  # also while Access protects them: an owner may open them at Cloudflare
+        "ignored_cookies": [*IGNORED_COOKIES, BYPASS_COOKIE_NAME],
         "has_one_sql_node": len(environment.with_role(Role.NDB_SQL)) == 1,
         "internet_access": site.internet_access,
         "processes": count_processes(environment),

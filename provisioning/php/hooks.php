@@ -22,6 +22,18 @@ function add_hook(string $hook, $callback, int $priority = 10, int $accepted_arg
     $GLOBALS['wp_filter'][$hook][$priority][] = ['function' => $callback, 'accepted_args' => $accepted_args];
 }
 
+/** The arguments for WordPress's HTTP client, with a further header if the request is for the site itself. */
+function add_loopback_header(array $request, $url, string $name, string $value): array
+{
+    $own_hosts = [...setting('hosts'), setting('vip'), 'localhost', '127.0.0.1'];
+    if (in_array(strtolower((string) parse_url((string) $url, PHP_URL_HOST)), $own_hosts, true)) {
+        $headers = $request['headers'] ?? [];
+        $headers = is_array($headers) ? $headers : \WP_Http::processHeaders($headers)['headers'];
+        $request['headers'] = [$name => $value] + $headers;
+    }
+    return $request;
+}
+
 /** Calls `$callback` before the headers are sent. PHP keeps one such callback: a repeated call takes it back. */
 function call_before_headers(callable $callback): void
 {

@@ -6,6 +6,10 @@ namespace Haproof;
 require_once __DIR__ . '/hooks.php';
 require_once __DIR__ . '/saving.php'; // first, so that its output buffer is the outermost one
 require_once __DIR__ . '/page-cache.php';
+if (getenv('HAPROOF_ADDRESS')) { // in a replica, and not in the test of a backup
+    require_once __DIR__ . '/abandoned-views.php';
+    require_once __DIR__ . '/updates.php';
+}
 require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
 require_once __DIR__ . '/coupons.php';

@@ -40,7 +40,7 @@ START_CONTAINER = """
 set -e
 mount -t tmpfs tmpfs "$2"; mkdir "$2/upper" "$2/work" "$2/root"; root=$2/root
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$root"
-mount -t proc proc "$root/proc"; mount --rbind /dev "$root/dev"
+mount -t proc proc "$root/proc"; mount --rbind /dev "$root/dev"; mount -t tmpfs tmpfs "$root/dev/shm"
 shift 2
 while [ "$1" != -- ]; do mkdir -p "$root$2"; mount --bind "$1" "$root$2"; shift 2; done
 shift
@@ -126,6 +126,8 @@ class LiveSite:
     replica: ExitStack
     pid: int = 0
     variables: dict[str, str] | None = None
+    image: Path | None = None  # in place of the lab's
+    address: IPv4Address = VIP
 
     @property
     def volume(self) -> Path:
@@ -136,7 +138,7 @@ class LiveSite:
         return (self.folder / "replica.log").read_text()
 
     def visit(self, host: str = "") -> WordPressClient:
-        return WordPressClient(f"http://{VIP}", host)
+        return WordPressClient(f"http://{self.address}", host)
 
     def _create_volume(self, volume: dict) -> Path:
         if "persistentVolumeClaim" in volume:
@@ -161,7 +163,8 @@ class LiveSite:
         mounts = [word for mount in container["volumeMounts"] for word in (volumes[mount["name"]], mount["mountPath"])]
         self.variables = {variable["name"]: variable.get("value", "secret") for variable in container["env"]}
         self.variables |= {"WORDPRESS_DB_HOST": "127.0.0.1:3306", "PATH": PATH.partition("=")[2]}
-        image = builds(Paths.default()).ensure(WordPress(), {}, print) / "root"
+        self.variables["HAPROOF_ADDRESS"] = str(self.address)
+        image = self.image or builds(Paths.default()).ensure(WordPress(), {}, print) / "root"
         command = ["unshare", "--mount", "--pid", "--kill-child", "sh", "-c", START_CONTAINER, "sh", image]
         command += [self.folder / "container", *mounts, "--", *(container.get("command") or ["docker-entrypoint.sh"])]
         log = self.folder / "replica.log"
@@ -201,10 +204,10 @@ class LiveSite:
 
 
 @contextmanager
-def live_site(environment: Environment, folder: Path) -> Iterator[LiveSite]:
+def live_site(environment: Environment, folder: Path, create=LiveSite) -> Iterator[LiveSite]:
     """An installed site; call it within `private_network`, with an environment of `use_loopback`."""
     with run_database(folder / "database"), ExitStack() as replica:
-        site, settings = LiveSite(environment, folder, replica), environment.wordpress
+        site, settings = create(environment, folder, replica), environment.wordpress
         (folder / "container").mkdir()
         site.volume.mkdir()
         shutil.chown(site.volume, 33, 33)

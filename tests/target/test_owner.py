@@ -94,7 +94,10 @@ def read_rows(session: Session) -> set[tuple[str, ...]]:
 def read_files(session: Session) -> dict[str, str]:
     """Return the digest of each file of the site by its path."""
     environment = session.environment
-    script = f"cd {shlex.quote(environment.nfs.export)} && find . -type f -exec sha256sum --zero {{}} +"
+    find = (
+        "find . -path ./.haproof-updates -prune -o -type f -exec sha256sum --zero {} +"  # new replicas register there
+    )
+    script = f"cd {shlex.quote(environment.nfs.export)} && {find}"
     lines = session.shell.check(environment.with_role(Role.NFS)[0], script, timeout_s=600).split("\0")[:-1]
     return {path: digest for digest, path in (line.split("  ./", 1) for line in lines)}
 
