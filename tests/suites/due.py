@@ -37,6 +37,7 @@ SUBJECTS = {
     "page-cache": CACHE,
     "capacity": ("load/*", *CACHE),
     "lost-worker": ("load/*",),
+    "busy-site": ("provisioning/php/*", "provisioning/nas/place.py", "*/ganesha.conf.j2", "lab/nfs/*"),
     "hypervisor-lost": (*HOSTS, *FAULTS, *JUDGE),
     "hypervisor-emptied": (*HOSTS, *FAULTS, *JUDGE),
     "splits": (*FAULTS, *JUDGE, "provisioning/nodes/*"),

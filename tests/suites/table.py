@@ -158,6 +158,12 @@ _PARTS = (
         (Step("pytest tests/target/test_lost_worker.py --chaos lab"),),
     ),
     Part(
+        "busy-site",
+        12,
+        "under load: update a plugin, lose the file server",
+        (Step("pytest tests/target/test_busy_site.py"),),
+    ),
+    Part(
         "hypervisor-lost",
         25,
         "lose each host again, and kill such a drill",
@@ -378,7 +384,7 @@ SUITES = {
     "ha": ("certify-ha",),
     "cached": ("stampede", "certify-cached", "each-machine", "page-cache"),
     "load": ("capacity",),
-    "sizing": ("lost-worker",),
+    "sizing": ("lost-worker", "busy-site"),
     "cluster": ("certify-cluster", "hypervisor-lost", "hypervisor-emptied"),
     "nas": ("certify-nas", "nas-shop"),
     "moves": ("nas-move",),
