@@ -45,7 +45,7 @@ ACTIONS: Mapping[Sequence[str], Sequence[str]] = {
         *("database and its user", "former passwords and accounts", "WordPress patched", "site begun", "site finished"),
         *("public host named", "administration guarded", "public forms opened", "public forms closed"),
         *("public host during the change", "backups declared", "machine backups declared"),
-        *("site backed up", "removed SQL nodes backed up"),
+        *("site backed up", "removed SQL nodes backed up", "indexes of plugins"),
     ),
 }
 FIRST_BUILD = ("first control plane", "site installed")

@@ -21,6 +21,7 @@ from provisioning.actions.checkpoint import Saved
 from provisioning.actions.containerd import ContainerdUpgraded
 from provisioning.actions.control_plane import ControlPlaneConfigured
 from provisioning.actions.drain import NodesUncordoned, has_one_worker
+from provisioning.actions.indexes import IndexesAdded
 from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, NodesJoined, Progress
 from provisioning.actions.kubelet import KubeletsConfigured
 from provisioning.actions.machines import MachineContext, TemplateMade, list_creation_actions
@@ -189,6 +190,7 @@ def create_actions(
         else BackupsStopped(environment, shell, survey.running),
         MachineBackupsDeclared(environment, hypervisor),
         FormerAddressRemoved(survey),
+        Saved(IndexesAdded(database, survey.running), database),
         MachinesRestarted(survey, cluster, rollout.recoveries),
         ContainerdUpgraded(rollout),
         KubernetesUpgraded(rollout, overwritten=(StrictArp(cluster),)),

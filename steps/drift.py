@@ -32,7 +32,7 @@ PARTS: Mapping[str, tuple[str, ...]] = {
         "SQL nodes restarted",
         "former address of the database",
     ),
-    "site": ("files placed", "virtual address at MetalLB", "site declared", "page cache removed"),
+    "site": ("files placed", "virtual address at MetalLB", "site declared", "page cache removed", "indexes of plugins"),
     "backups of the site": ("backups declared",),
     "backups of the machines": ("machine backups declared",),
     "tunnel and the public name": ("public host named", "tunnel declared", "connector running"),

@@ -81,7 +81,7 @@ def _adapt_keys(table: Table, findings: Findings) -> None:
                 "index, and the plugin that searches with it"
             )
         elif reason and not key.is_unique:
-            kept += _shorten_key(table, key, findings)
+            kept += shorten_key(table, key, findings)
         elif reason:
             kept.append(_index_copies(table, key, reason, findings))
         elif key.is_unique and any(part.length for part in key.parts):
@@ -95,7 +95,7 @@ def _adapt_keys(table: Table, findings: Findings) -> None:
     table.keys = kept
 
 
-def _shorten_key(table: Table, key: Key, findings: Findings) -> list[Key]:
+def shorten_key(table: Table, key: Key, findings: Findings) -> list[Key]:
     """The index on the columns before the first one that NDB cannot index; none if no column is left.
 
     It keeps its name, also if another index has the same columns: plugins look for the name, and may drop the other.

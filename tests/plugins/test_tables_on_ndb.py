@@ -57,6 +57,8 @@ def test_plugin_is_installed_and_updated(site: PluginSite) -> None:
 ALTERATIONS = [
     (f"{ID}, a text", "ALTER TABLE t ADD KEY k (a(9)), ADD b int AFTER id", ["!`k`", "`b` int.*`a` text"]),
     (f"{ID}, a text, KEY k (a(9))", "DROP INDEX k ON t", ["!`k`"]),
+    (f"{ID}, a int, b text, KEY l (a)", "CREATE INDEX k ON t (a, b(9))", [r"KEY `k` \(`a`\)", r"KEY `l` \(`a`\)"]),
+    (f"{ID}, a int, b varchar(9), KEY k (a, b)", "ALTER TABLE t MODIFY b text", [r"KEY `k` \(`a`\)"]),
     (f"{ID}, a text", "CREATE UNIQUE INDEX u USING BTREE ON t (a(3))", [r"UNIQUE KEY `u` \(`a_first_3`\)"]),
     (f"{ID}, a int", "ALTER TABLE t ADD KEY k (a DESC) USING HASH, ALGORITHM=INSTANT", [r"KEY `k` \(`a`\)"]),
     (f"{ID}, a int", "ALTER TABLE t ENGINE=MyISAM ROW_FORMAT=COMPRESSED COMMENT 'v2'", ["COMMENT='v2'"]),
@@ -93,6 +95,15 @@ def test_table_is_altered(site: PluginSite, definitions: str, statement: str, pa
     definition = site.describe("t")
     for pattern in [*patterns, "ENGINE=ndbcluster"]:
         assert bool(re.search(pattern.removeprefix("!"), definition, re.DOTALL)) != pattern.startswith("!"), definition
+
+
+def test_shortened_index_is_used_by_its_name_and_is_not_added_again(site: PluginSite) -> None:
+    run_all(site, f"CREATE TABLE t ({ID}, a int, b text, KEY k (a, b(9)))", "INSERT t VALUES (1, 1, 'x'), (2, 1, 'x')")
+    again = "ALTER TABLE t ADD KEY k (a, b(9))", "ALTER TABLE t DROP INDEX k, ADD INDEX k (a, b(20))"
+    *changes, read = site.run("query", *again, "SELECT id FROM t USE INDEX (k) WHERE a = 1 AND b = 'x'")
+    assert [(reply["sent"], reply["error"]) for reply in changes] == 2 * [("ALTER TABLE `t`", "")]
+    assert read["result"] == 2
+    assert site.list_notices() == ["info shorten the index k of t to a: NDB does not index texts"]
 
 
 def test_text_with_a_longer_value_does_not_become_a_varchar(site: PluginSite) -> None:

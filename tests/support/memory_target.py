@@ -47,6 +47,7 @@ from tests.support.leases import create_coordination
 OMITTED_ACTIONS = frozenset(
     {
         "images repaired",
+        "indexes of plugins",
         "pod network",
         "strictARP",
         "kubelet settings",
