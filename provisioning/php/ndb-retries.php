@@ -14,7 +14,13 @@ class RetryingDatabase extends \wpdb
     // For a whole request, so that requests do not pile up while the cluster is in trouble.
     private const RETRY_TIME_MAX_S = 10;
     private const BATCH_ROWS = 1000;
+    private const CLAIMS_MAX = 10; // attempts of a runner of Action Scheduler, while others take the jobs first
     private const LASTING_STATE = 'XA|LOCK|CALL|CREATE TEMPORARY|SET\b.*\b(?:ndb_\w+|transaction_allow_batching)';
+    // These methods only ask whether there is a handle, or for its last error. The first runs in `shutdown`.
+    private const HANDLE_READERS = [
+        'Automattic\WooCommerce\Internal\BatchProcessing\BatchProcessingController::run_scheduler_lookup',
+        'Automattic\WooCommerce\Internal\Utilities\DatabaseTransaction::check_last_error',
+    ];
 
     /** False once the session may have a state that a rollback does not restore, or that this class cannot follow. */
     private bool $is_session_known = true;
@@ -38,11 +44,16 @@ class RetryingDatabase extends \wpdb
     /** With the handle, a plugin can start a transaction without `query`. */
     public function __get($name)
     {
-        if ($name === 'dbh') {
+        if ($name === 'dbh' && !self::is_handle_reader(debug_backtrace(DEBUG_BACKTRACE_IGNORE_ARGS, 2)[1] ?? [])) {
             do_action('haproof_database_handle');
             $this->is_session_known = Transaction::of($this)->sees_all_statements = false;
         }
         return parent::__get($name);
+    }
+
+    private static function is_handle_reader(array $caller): bool
+    {
+        return isset($caller['class']) && in_array("$caller[class]::$caller[function]", self::HANDLE_READERS, true);
     }
 
     /** A connection that is lost during a transaction fails the statement. WordPress would end the request. */
@@ -58,7 +69,10 @@ class RetryingDatabase extends \wpdb
     public function query($query)
     {
         $check = $this->check_current_query;
-        $result = parent::query($query);
+        $claims = self::CLAIMS_MAX;
+        do {
+            $result = parent::query($query);
+        } while ($result === 0 && --$claims && has_jobs_left($this, (string) $this->last_query));
         if ($result === false && $this->last_error) {
             $result = $this->recover($query, function (string $sql) use ($check) {
                 $this->check_current_query = $check;

@@ -34,7 +34,9 @@ final class Transaction
     private const IS_IN_PROGRESS = 1568; // ER_CANT_CHANGE_TX_CHARACTERISTICS
     // These read the outcome of the statement before them, so no other statement may run in between.
     private const READS_OUTCOME = '/\b(ROW_COUNT|FOUND_ROWS)\s*\(|\b(WARNINGS|warning_count)\b/i';
-    private const REFUSAL = 'the database has rolled this transaction back, and none of it is stored';
+    // It ends like MySQL's message for a deadlock. WooCommerce takes a COMMIT with any other error for a success.
+    private const REFUSAL = 'the database has rolled this transaction back, and none of it is stored; '
+        . 'try restarting transaction';
 
     /** @var array[] a weak reference to each `wpdb` with its transaction, by the object's id */
     private static array $all = [];

@@ -7,6 +7,7 @@ use function Haproof\add_hook;
 use function Haproof\setting;
 
 require_once __DIR__ . '/hooks.php';
+require_once __DIR__ . '/ndb-claims.php';
 require_once __DIR__ . '/ndb-notices.php';
 require_once __DIR__ . '/ndb-sql.php';
 require_once __DIR__ . '/ndb-transactions.php';
@@ -31,6 +32,9 @@ function filter_query($sql)
     if (stripos($sql, 'AGAINST') !== false && starts_with($sql, 'SELECT|WITH|INSERT|REPLACE|UPDATE|DELETE')) {
         require_once __DIR__ . '/ndb-searches.php';
         check_search($database, $sql);
+    }
+    if (strpos($sql, 'actionscheduler_actions t1 JOIN') !== false && uses_ndb($database)) {
+        $sql = adapt_claim($sql);
     }
     return Transaction::of($database)->admit($database, $sql);
 }
