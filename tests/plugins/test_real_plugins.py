@@ -98,6 +98,7 @@ class UsesOfPlugins:
         [[form]] = site.query("SELECT ID FROM wp_posts WHERE post_type = 'wpcf7_contact_form'")
         message = f"Are they ripe? {secrets.token_hex(4)}"
         fields = {"your-name": "A", "your-email": "a@example.org", "your-subject": "Plums", "your-message": message}
+        fields["_wpcf7_unit_tag"] = f"wpcf7-f{form}-o1"
         reply = site.open_browser().post(
             f"{site.url}/?rest_route=/contact-form-7/v1/contact-forms/{form}/feedback",
             files={name: (None, value) for name, value in fields.items()},
