@@ -13,6 +13,9 @@ from provisioning.clients.private_route import SshRoute
 
 LOGGED_IN = frozenset({Visit.EDIT, Visit.PUBLISH, Visit.UPLOAD})
 WRITING = LOGGED_IN | {Visit.COMMENT, Visit.ORDER}
+GRACE_S = 5.0  # for the last responses, after their own timeout
+# An order has seven slow requests and three random pauses. A visit that is cut short would count against the shop.
+ORDER_GRACE_S, ORDER_GRACE_PAUSES = 30.0, 10
 REQUEST_RATE_MAX = 100.0  # per second, without permission: a little more than ten readers send
 
 
@@ -115,6 +118,11 @@ class Plan(BaseModel, frozen=True, extra="forbid"):
     def order_share(self) -> float:
         """The share of visitors who order."""
         return compute_order_share(self.weights)
+
+    @property
+    def last_visits_s(self) -> float:
+        """How long visits may go on after the last arrival."""
+        return self.timeout_s + (ORDER_GRACE_S + ORDER_GRACE_PAUSES * self.think_s if self.order_share else GRACE_S)
 
     @property
     def peak_rate(self) -> float:

@@ -81,7 +81,6 @@ from load.workers.visit import (
 unpatched_getaddrinfo = get_original("socket", "getaddrinfo")
 RELEASE = read_release(Path(__file__).parents[2])
 HEAD_START_S = 1.0  # from sending the plan to the first visitor
-GRACE_S = 5.0  # for the last responses, after their own timeout
 BATCH = 8  # visitors that start together, at most, if all of them are due already
 SPARE_FILES = 100  # open files besides the visitors' connections
 COORDINATOR_NICENESS = 10  # the coordinator's niceness: writing can wait, but a delayed worker delays visitors
@@ -286,7 +285,7 @@ class Worker:
             self._locustfile.finish()
 
     def _wait_for_visits(self) -> None:
-        with gevent.Timeout(self.plan.timeout_s + GRACE_S, exception=False):
+        with gevent.Timeout(self.plan.last_visits_s, exception=False):
             while self._in_progress:
                 gevent.sleep(0.05)
 
@@ -511,7 +510,7 @@ class Coordinator:
 
     def _wait_until_done(self) -> None:
         load_s = duration_s(self._plan.segments)
-        deadline_s = load_s + self._plan.timeout_s + GRACE_S + 10
+        deadline_s = load_s + self._plan.last_visits_s + 10
         began_s = printed_s = time.monotonic()
         draining = False
         while len(self._done) < self._plan.workers and not self._stop_reason:
@@ -530,7 +529,7 @@ class Coordinator:
                 printed_s = time.monotonic()
                 draining = round(elapsed_s) > round(load_s)
                 if draining:
-                    sys.stderr.write(f"waiting up to {self._plan.timeout_s + GRACE_S:.0f} s for the last visits\n")
+                    sys.stderr.write(f"waiting up to {self._plan.last_visits_s:.0f} s for the last visits\n")
                     sys.stderr.flush()
                 else:
                     self._print_progress(elapsed_s, load_s)

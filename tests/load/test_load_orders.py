@@ -144,6 +144,11 @@ def test_only_confirmed_orders_count_also_by_the_classic_form_and_past_a_cache(s
     assert [path for path, cookies in shop.requests if BYPASS_COOKIE_NAME not in cookies] == []
 
 
+def test_last_customer_has_time_for_long_pauses():
+    plans = [create_plan("http://127.0.0.1/", weights={visit: 1}, think_s=2) for visit in (Visit.READ, Visit.ORDER)]
+    assert [plan.last_visits_s for plan in plans] == [15, 60]
+
+
 def test_rate_limit_of_the_store_api_is_no_capacity(shop, tmp_path):
     shop.refusals = [(400, '{"code": "rate_limit_exceeded", "message": "Too many requests."}')]
     with suppress(LoadIncomplete):  # unless the run has ended before the brake looks

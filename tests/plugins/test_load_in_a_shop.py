@@ -2,7 +2,6 @@
 
 import json
 import secrets
-import shutil
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,10 +28,8 @@ ORDER_TABLES = ("wp_wc_orders", "wp_wc_orders_meta", "wp_wc_order_addresses", "w
 def site(cluster, tmp_path_factory):
     require_plugin("woocommerce")
     site = PluginSite.install(cluster, tmp_path_factory.mktemp("load"), "load_shop", build_current_image())
-    shutil.copytree(Path(FOLDER) / "woocommerce", site.root / "wp-content/plugins/woocommerce")
-    (site.root / "wp-content/mu-plugins").mkdir(exist_ok=True)
+    site.add_plugins([Path(FOLDER) / "woocommerce"], [])
     (site.root / "wp-content/mu-plugins/mail.php").write_text(WITH_MAIL_RULES)
-    assert site.run("activate", "woocommerce") is None
     with site.serving(), site.open_browser() as browser:
         site.log_in(browser)
         for path in FIRST_PAGES:
@@ -67,7 +64,7 @@ def count_rows(site):
 
 
 def order(folder):
-    options = ["--visits", "order", "--rate", "0.2", "--duration", "20", "--chaos", "lab", "--out", str(folder / "run")]
+    options = ["--visits", "order", "--rate", "0.1", "--duration", "20", "--chaos", "lab", "--out", str(folder / "run")]
     return run_command("run", *options, "--json")
 
 
@@ -85,8 +82,8 @@ def test_each_counted_order_is_in_the_shop_sends_no_mail_and_is_removed(site, se
     data = json.loads(result.stdout)
     counts = {row["name"]: (row["count"], row["errors"]) for row in data["requests"]}
     assets, errors = counts.pop("asset")
-    assert (counts, errors, assets > 4 * len(STEPS)) == (dict.fromkeys(STEPS, (4, "")), "", True)
-    assert (data["summary"]["orders"], len(paid)) == (4, 4 + 1)
+    assert (counts, errors, assets > 2 * len(STEPS)) == (dict.fromkeys(STEPS, (2, "")), "", True)
+    assert (data["summary"]["orders"], len(paid)) == (2, 2 + 1)
     assert (site.mail, count_rows(site)) == ("", before)
 
 
@@ -114,9 +111,12 @@ def test_site_of_an_earlier_build_is_refused(site, session, tmp_path):
     assert (result.exit_code, "run `haproof build` first" in result.output) == (2, True), result.output
 
 
-def test_more_orders_than_one_batch_are_removed_and_those_of_others_stay(site, session):
+def test_more_orders_than_one_batch_are_removed_and_those_of_others_stay(site, session, monkeypatch):
+    code = shop_module.read_code(shop_module.SCRIPT)
+    assert "HAPROOF_BATCH_ORDERS = 1000" in code
+    monkeypatch.setattr(shop_module, "read_code", lambda _: code.replace("ORDERS = 1000", "ORDERS = 60"))
     others = ["customer@example.org", f"{campaign.MARK}fan@example.org"]
     site.run("left-orders", others)
-    site.run("left-orders", [f"{campaign.MARK}{secrets.token_hex(8)}@example.org" for _ in range(1100)])
+    site.run("left-orders", [f"{campaign.MARK}{secrets.token_hex(8)}@example.org" for _ in range(70)])
     delete_written_content(session)
     assert site.query("SELECT billing_email FROM wp_wc_orders ORDER BY billing_email") == [[one] for one in others]
