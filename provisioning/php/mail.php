@@ -51,7 +51,8 @@ function mail_unless_test($callback, $email = null)
 
 function warn_without_mail(): void
 {
-    $has_plugin = has_action('phpmailer_init') || has_filter('pre_wp_mail')
+    $filters = array_merge(...$GLOBALS['wp_filter']['pre_wp_mail']->callbacks ?? []); // saving.php has added one
+    $has_plugin = has_action('phpmailer_init') || count($filters) > 1
         || !str_ends_with((new \ReflectionFunction('wp_mail'))->getFileName(), '/wp-includes/pluggable.php');
     if (!$has_plugin && get_current_screen()->id === 'dashboard' && current_user_can('manage_options')) {
         echo '<div class="notice notice-warning"><p>This site cannot send e-mail, such as that of forms and password ',

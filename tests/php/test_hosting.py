@@ -225,6 +225,8 @@ def test_dashboard_warns_only_without_a_way_to_send_mail(site, admin, container)
     assert warns()
     with site.plugin('add_action("phpmailer_init", "__return_null");'):
         assert not warns()
+    with site.plugin('add_filter("pre_wp_mail", "__return_true");'):
+        assert not warns()
 
 
 @pytest.mark.parametrize(("path", "target"), [("/wp-content", "/wp-content/"), ("/wp-content?a=b", "/wp-content/?a=b")])
