@@ -1,7 +1,6 @@
 """The indexes, transactions, reservations and background jobs of WooCommerce 11.4, on a real NDB cluster."""
 
 import re
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,11 +26,9 @@ def installed_site(environment, tmp_path_factory) -> Iterator[PluginSite]:
     require_plugin("woocommerce")
     with live_ndb(environment) as cluster:
         site = PluginSite.install(cluster, tmp_path_factory.mktemp("shop"), "shop", build_current_image())
-        shutil.copytree(Path(FOLDER) / "woocommerce", site.root / "wp-content/plugins/woocommerce")
-        assert site.run("activate", "woocommerce") is None
-        with site.serving(), site.open_browser() as browser:
-            site.log_in(browser)
-            browser.get(f"{site.url}/wp-admin/plugins.php", allow_redirects=False)  # creates the tables for orders
+        site.add_plugins([Path(FOLDER) / "woocommerce"], [])
+        with site.serving():
+            site.open_first_pages()
         yield site
 
 
