@@ -13,5 +13,5 @@ as_site() {
 as_site sh /etc/haproof/fill-volume.sh
 as_site mkdir -p -m 700 $volume/.haproof-sessions || true # see sessions.ini
 as_site php /etc/haproof/scheduler.php &
-while :; do as_site php /etc/haproof/sessions-keeper.php || sleep 1; done &
+until as_site php /etc/haproof/sessions-keeper.php; do sleep 1; done &
 exec docker-entrypoint.sh "$@"
