@@ -1,11 +1,12 @@
 """A real NDB cluster on loopback, from the programs of the lab's mirror and with the settings of an environment."""
 
+import random
 import shutil
 import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -16,6 +17,7 @@ from lab.mirror.recipes.mysql import LOADER, ClusterPrograms, SqlPrograms
 from lab.mirror.store import Recipe, builds
 from lab.paths import Paths
 
+_PORTS = iter(random.SystemRandom().sample(range(20_000, 32_768), 10_000))
 DATA_NODES = (2, 3)
 OPERATIONS_MAX = 3000  # in a transaction: less than any environment allows, so that tests reach it quickly
 CLUSTER_CONFIG = """\
@@ -57,8 +59,10 @@ def build_recipe(recipe: Recipe) -> Path:
 
 
 def find_free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()[1]
+    """Below the ports of outgoing connections, one of which could take the port before its server starts."""
+    while True:
+        with suppress(OSError), socket.create_server(("127.0.0.1", next(_PORTS))) as free:
+            return free.getsockname()[1]
 
 
 def create_command(program: str) -> list[str]:
