@@ -137,12 +137,12 @@ def judge(plane, seed, tally):
         plane.lost = lost
         plane.await_taints({"NoSchedule", "NoExecute"})
         after, deadline_s = (
-            plane.settle(QUOTA_QUIET_S if "quota" in cluster.features else QUIET_S),
+            plane.settle(QUOTA_QUIET_S if "quota" in cluster.features else QUIET_S, may_circle=True),
             time.monotonic() + LATE_S,
         )
         results = list(compare(plane, rows, fates, before, after))
         while any(one[0] in ("missed", "wrong") for one in results) and time.monotonic() < deadline_s:
-            results = list(compare(plane, rows, fates, before, plane.settle(QUIET_S)))
+            results = list(compare(plane, rows, fates, before, plane.settle(QUIET_S, may_circle=True)))
             tally.counts["late"] += 1
         plane.list_nodes()
         if any(one[0] in ("missed", "wrong") for one in results):

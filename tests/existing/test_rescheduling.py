@@ -150,6 +150,12 @@ LOSSES = {
         .add("resourcequotas", "apps/q", spec={"hard": {"count/pods": "2"}}, status={"used": {"count/pods": "2"}}),
         "site down for about 33 s, or worse",
     ),
+    "the new Pod of each victim closes the zone again": (
+        in_zones(homelab(), n1="a", n2="a", n3="b")
+        .app("n3", **HIGH)
+        .workload("apps/b", "own", "n1", spec=with_rule("podAntiAffinity", "web", ZONE)),
+        WORST,
+    ),
     "never preempts": (filled(7, 7).app("n3", spec={"priority": 9, "preemptionPolicy": "Never"}, **asking(2)), DOWN),
     "anti-affinity-no-node": (
         homelab().app("n3", spec=with_rule("podAntiAffinity", "b")).workload("apps/b", "own", "n1 n2"),

@@ -153,12 +153,17 @@ class ControlPlane:
                     )
         return pods
 
-    def settle(self, quiet_s, timeout_s=120):
-        """Run the kubelets until no Pod has changed for `quiet_s`; returns the Pods."""
+    def settle(self, quiet_s, timeout_s=120, *, may_circle=False):
+        """Run the kubelets until no Pod has changed for `quiet_s`; returns the Pods.
+
+        Pods that preempt each other without end never settle. With `may_circle`, they are returned at the timeout.
+        """
         state, changed_s, deadline_s = None, time.monotonic(), time.monotonic() + timeout_s
         while time.monotonic() - changed_s < quiet_s:
-            assert time.monotonic() < deadline_s, "the Pods keep changing"
             pods = self.run_kubelets()
+            if time.monotonic() > deadline_s:
+                assert may_circle, "the Pods keep changing"
+                break
             now = {
                 (
                     pod["metadata"]["uid"],

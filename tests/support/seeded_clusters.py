@@ -63,7 +63,7 @@ class SeededCluster:
         self._has_priorities, self._has_registry = self.has("priority", 0.5), self.has("registry", 0.12)
         for number in range(self.random.randint(5, 9)):
             self._add_workload(number)
-        pods = self._keep_running(plane.settle(1.5))
+        pods = self._keep_running(plane.settle(1.5, 30, may_circle=True))
         lost = {pick([pod["spec"]["nodeName"] for pod in pods if is_running(pod)])}
         if self.has("zone", 0.15):
             lost = {node for node, zone in self.zones.items() if zone == self.zones[min(lost)]}
@@ -247,7 +247,7 @@ class SeededCluster:
                 "POST", "pods", pod["metadata"]["namespace"], f"{binding['metadata']['name']}/binding", binding
             )
         for _ in range(5):
-            pods, stuck = self.plane.settle(1.2), False
+            pods, stuck = self.plane.settle(1.2, 30, may_circle=True), False
             for resource, item in self.workloads:
                 own = [pod for pod in pods if pod["metadata"]["labels"]["app"] == item["metadata"]["name"]]
                 running = sum(map(is_running, own))

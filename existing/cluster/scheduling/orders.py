@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from existing.cluster.scheduling.placement import Placement
-from existing.cluster.scheduling.preemption import Preemptor
+from existing.cluster.scheduling.placement import Placement, is_related
+from existing.cluster.scheduling.preemption import Preemption, Preemptor
 from existing.cluster.scheduling.resources import Amounts
 from existing.cluster.scheduling.shapes import Resident, Shape
 
@@ -23,31 +23,43 @@ class TooMuchWork(Exception):
 
 @dataclass(frozen=True)
 class Step:
-    """A moment after the fault: Pods that await their eviction, new Pods without a node, and the victims so far."""
+    """A moment after the fault: Pods that await their eviction, new Pods without a node, and the victims so far.
+
+    A Pod in `thwarted` has preempted on that node in vain. The `circling` Pods do so again and again, and never run.
+    """
 
     placement: Placement
     waiting: frozenset[Eviction]
     pending: tuple[Shape, ...]
     victims: tuple[Resident, ...] = ()
+    thwarted: frozenset[tuple[Shape, str]] = frozenset()
+    circling: tuple[Shape, ...] = ()
 
     @property
     def key(self) -> Hashable:
         """Equal for steps that different orders have reached."""
         changes, victims = frozenset(self.placement.changes.items()), frozenset(self.victims)
-        return changes, self.waiting, tuple(sorted(map(id, self.pending))), victims
+        return changes, self.waiting, tuple(sorted(map(id, self.pending))), victims, self.thwarted, self.circling
 
     def evict(self, evictions: Collection[Eviction]) -> "Step":
         """The step after these evictions."""
         old = [one for one, _ in evictions]
         placement = self.placement.change([replace(one, is_leaving=True) for one in old], old)
         pending = (*self.pending, *(shape for _, shape in evictions if shape))
-        return Step(placement, self.waiting.difference(evictions), pending, self.victims)
+        return replace(self, placement=placement, waiting=self.waiting.difference(evictions), pending=pending)
 
     def place(self, shape: Shape, node: str, victims: Sequence[Resident] = (), renewed: Sequence[Shape] = ()) -> "Step":
         """The step after one pending Pod has got a node. The `renewed` Pods replace its victims."""
         at, placement = self.pending.index(shape), self.placement.change([Resident(shape, node)], victims)
         pending = (*self.pending[:at], *self.pending[at + 1 :], *renewed)
-        return Step(placement, self.waiting, pending, (*self.victims, *victims))
+        return replace(self, placement=placement, pending=pending, victims=(*self.victims, *victims))
+
+    def thwart(self, shape: Shape, node: str) -> "Step":
+        """The step after a pending Pod has lost the place for which it has preempted."""
+        if (shape, node) not in self.thwarted:
+            return replace(self, thwarted=self.thwarted | {(shape, node)})
+        at = self.pending.index(shape)
+        return replace(self, pending=(*self.pending[:at], *self.pending[at + 1 :]), circling=(*self.circling, shape))
 
 
 @dataclass(frozen=True)
@@ -78,7 +90,7 @@ class Orders:
             step = steps.pop()
             moves = {shape: list(self._iterate_moves(step, shape)) for shape in dict.fromkeys(step.pending)}
             if not step.waiting and all(shape in self._optional for shape, own in moves.items() if own):
-                yield Ending(step, tuple(shape for shape in step.pending if not moves[shape]))
+                yield Ending(step, (*step.circling, *(shape for shape in step.pending if not moves[shape])))
             for after in (
                 *(step.evict([one]) for one in step.waiting),
                 *(one for own in moves.values() for one in own),
@@ -130,6 +142,18 @@ class Orders:
                     and not emptied.find_obstacle(other, one.node)
                 ):
                     yield step.place(other, one.node, one.victims, renewed)
+            before = replace(step, pending=(*step.pending, *renewed))
+            yield from self._iterate_thwarting(before, shape, one)
+
+    def _iterate_thwarting(self, step: Step, shape: Shape, preemption: Preemption) -> Iterator[Step]:
+        """Only the one node is reserved. A Pod on another node, such as a victim's new one, can close its zone."""
+        emptied = step.placement.change(removed=preemption.victims)
+        for other in (one for one in dict.fromkeys(step.pending) if one is not shape and is_related(shape, one)):
+            self._spend(step, len(other.nodes))
+            for node in (one for one in emptied.iterate_nodes(other) if one != preemption.node):
+                after = step.place(other, node, preemption.victims)
+                if after.placement.find_obstacle(shape, preemption.node):
+                    yield after.thwart(shape, preemption.node)
 
     def _spend(self, step: Step, nodes: int) -> None:
         self.work -= (1 + nodes) * (1 + len(step.placement.changes) // 20)
