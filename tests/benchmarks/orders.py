@@ -54,7 +54,8 @@ def open_shop(cluster: LiveNdb, stack: ExitStack, name: str, plugin: Path) -> tu
         [[before_mib]] = cluster.query(USED_MIB)
         assert site.run("copy-orders", orders) == orders
         [[after_mib]] = cluster.query(USED_MIB)
-        sys.stdout.write(f"{name}: {orders} orders take {int(after_mib) - int(before_mib)} MiB of NDB's data memory\n")
+        if used_mib := int(after_mib) - int(before_mib):
+            sys.stdout.write(f"{name}: {orders} orders take {used_mib} MiB of NDB's data memory\n")
     return site, product
 
 
