@@ -14,6 +14,7 @@ require_once __DIR__ . '/hosts.php';
 require_once __DIR__ . '/mail.php';
 require_once __DIR__ . '/coupons.php';
 require_once __DIR__ . '/stock.php';
+require_once __DIR__ . '/shop-settings.php';
 require_once __DIR__ . '/sessions.php';
 if (is_external()) {
     require_once __DIR__ . '/access.php';

@@ -16,7 +16,7 @@ from provisioning.clients.ssh import CommandResult
 from tests.load.test_load_command import run_command
 from tests.plugins.test_real_plugins import FOLDER, pytestmark, require_plugin  # noqa: F401 - markers
 from tests.support.current_wordpress import build_current_image
-from tests.support.live_plugins import FIRST_PAGES, PluginSite
+from tests.support.live_plugins import PluginSite
 from tests.support.shop_target import aim_at_shop
 
 STEPS = ("product", "add to cart", "cart", "checkout", "address", "place order", "confirmation")
@@ -30,10 +30,8 @@ def site(cluster, tmp_path_factory):
     site = PluginSite.install(cluster, tmp_path_factory.mktemp("load"), "load_shop", build_current_image())
     site.add_plugins([Path(FOLDER) / "woocommerce"], [])
     (site.root / "wp-content/mu-plugins/mail.php").write_text(WITH_MAIL_RULES)
-    with site.serving(), site.open_browser() as browser:
-        site.log_in(browser)
-        for path in FIRST_PAGES:
-            assert browser.get(f"{site.url}{path}", allow_redirects=False).status_code < 400, site.log[-2000:]
+    with site.serving():
+        site.open_first_pages()
         yield site
 
 

@@ -127,11 +127,19 @@ class UsesOfPlugins:
 @pytest.fixture(scope="module")
 def site(cluster, tmp_path_factory):
     site = PluginSite.install(cluster, tmp_path_factory.mktemp("real"), "plugins", build_current_image())
-    site.add_plugins(list_plugins(), [SCRIPTS / "barrier.php"])
+    site.add_plugins(list_plugins(), [SCRIPTS / "barrier.php", SCRIPTS / "profile.php"])
     with site.serving():
         site.open_first_pages()
         yield site
 
 
 class TestOnLoopback(UsesOfPlugins):
-    pass
+    def test_woocommerce_gets_its_settings_with_one_statement(self, site) -> None:
+        require_plugin("woocommerce")
+        site.query("REPLACE INTO wp_options VALUES (NULL, 'woocommerce_email_from_name', 'Plum Shop', 'off')")
+        for customer in fill_carts(site, Product.create(site, stock=2), 2):
+            customer.order({"profile": 1})
+        statements = (site.root / "statements").read_text().splitlines()[-1]
+        singly = re.findall(r"SELECT option_value FROM wp_options WHERE option_name = '(\w+)'", statements)
+        assert len(singly) < 15, singly  # 42 without shop-settings.php
+        assert "From: Plum Shop" in site.mail

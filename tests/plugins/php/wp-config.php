@@ -19,5 +19,6 @@ $table_prefix = 'wp_';
 require_once getenv('HAPROOF_PHP') . '/ndb.php';
 require_once getenv('HAPROOF_PHP') . '/coupons.php';
 require_once getenv('HAPROOF_PHP') . '/stock.php';
+require_once getenv('HAPROOF_PHP') . '/shop-settings.php';
 Haproof\add_hook('pre_http_request', fn() => new WP_Error('offline', 'This site sends no requests.'));
 require_once ABSPATH . 'wp-settings.php';
