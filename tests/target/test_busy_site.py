@@ -61,7 +61,7 @@ def capacity(session, tmp_path_factory):
     assert not session.environment.page_cache, "set HAPROOF_CAPACITY to the capacity without the cache"
     folder = tmp_path_factory.mktemp("capacity") / "search"
     options = ("--env", DESIGN, "--chaos", session.environment.name, "--visits", VISITS, "--out", str(folder))
-    code, output = run(print, "haproof", "load", "capacity", *options, "--duration", "10", "--hold", "20")
+    code, output = run(print, "haproof", "load", "capacity", *options, "--duration", "10", "--hold", "60")
     assert code == 0, output
     wait_until_healthy(session)
     return next(
