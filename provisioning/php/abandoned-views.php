@@ -61,29 +61,25 @@ function remember(string $digest): void
     }
 }
 
-/** The TCP state of Apache's sockets by the client's port, and how many connections wait to be accepted. */
+/**
+ * The TCP states of the connections from the client's port, and how many connections wait to be accepted.
+ * The states are null without Apache's listener: the table tells nothing then.
+ */
 function read_sockets(): array
 {
-    $table = @file_get_contents('/proc/net/tcp') . @file_get_contents('/proc/net/tcp6');
-    preg_match_all('/: \w+:' . PORT . ' \w+:(\w+) (\w\w) \w+:(\w+)/', $table, $rows, PREG_SET_ORDER);
-    [$states, $backlog] = [[], 0];
-    foreach ($rows as [, $port, $state, $queue]) {
-        $states[hexdec($port)][] = $state;
-        $backlog += $state === LISTENING ? hexdec($queue) : 0;
+    foreach (['tcp6', 'tcp'] as $table) { // a listener of IPv6 also has the connections of IPv4
+        $text = (string) @file_get_contents("/proc/net/$table");
+        if (preg_match('/: \w+:' . PORT . ' \w+:0000 ' . LISTENING . ' \w+:(\w+)/', $text, $listener)) {
+            preg_match_all(sprintf('/: \w+:%s \w+:%04X (\w\w) /', PORT, $_SERVER['REMOTE_PORT']), $text, $rows);
+            return [$rows[1], hexdec($listener[1])];
+        }
     }
-    return [$states, $backlog];
-}
-
-/** A connection that was reset is not in the table. Without Apache's listener, the table tells nothing. */
-function is_closed(array $states): bool
-{
-    return in_array(LISTENING, $states[0] ?? [], true)
-        && !in_array(ESTABLISHED, $states[(int) $_SERVER['REMOTE_PORT']] ?? [], true);
+    return [null, 0];
 }
 
 /**
- * PHP notices a closed connection only when it writes, but the kernel's table shows it. That table takes a millisecond
- * or two, so a replica without a queue reads it once a second.
+ * PHP notices a closed connection only when it writes, but the kernel's table shows it. The time to read that table
+ * grows with the worker's memory, to 9 ms with 24 GiB. So a replica without a queue reads it once a second.
  *
  * A client that has closed only its sending side looks the same. It is served unless requests are piling up.
  */
@@ -98,7 +94,10 @@ function has_visitor_left(): bool
         @touch(CALM, time());
         return false;
     }
-    return is_closed($states) && is_closed(read_sockets()[0]); // the kernel may skip a row while others change
+    if ($states === []) { // the connection was reset, or the kernel has skipped its row while others changed
+        [$states] = read_sockets();
+    }
+    return $states !== null && !in_array(ESTABLISHED, $states, true);
 }
 
 // WordPress closes a loopback request at once if it needs no response.
