@@ -10,7 +10,7 @@ from typing import Any
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed, Interruption
-from provisioning.actions.sql_node import MYSQL_COMMAND, Database, quote_sql
+from provisioning.actions.sql_node import BEFORE_ALTER, MYSQL_COMMAND, Database, quote_sql
 from provisioning.dumps.declarations import INDEX_START, Declaration, list_declarations, list_missing_keys
 from provisioning.dumps.tables import Column, Key, KeyPart, Table
 from provisioning.dumps.tokens import quote_name
@@ -21,8 +21,6 @@ NOTICES = "option_name LIKE 'haproof_ndb_notice_%'"  # see provisioning/php/ndb-
 LEFT_OUT = re.compile(r"leave out the index (\w+) of (\w+):")
 ROWS_PER_S = 50_000  # that NDB adds to an index; a data node needed 1.5 s of one core for 100,000
 TIMEOUT_S = 3600
-# While the statement waits for a table that a long transaction uses, all other statements on it wait too.
-LOCK_WAIT_S = 5
 
 
 def create_search_script(export: str) -> str:
@@ -121,10 +119,8 @@ class IndexesAdded:
         node = min(nodes, key=Database.serves_site) if len(nodes) > 1 else nodes[0]
         for table, key in self._list_missing():
             outdated = quote_sql(f"leave out the index {key.name} of {table}:")
-            # With its default `sql_mode`, MySQL changes no table that has a default date of zeros.
             statements = (
-                f"SET NAMES utf8mb4, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_S};\n"
-                f"USE {quote_name(node.site.database)};\n"
+                f"{BEFORE_ALTER}USE {quote_name(node.site.database)};\n"
                 f"ALTER TABLE {quote_name(table)} ALGORITHM=INPLACE, ADD {key.render()};\n"
                 f"UPDATE wp_options SET option_value = '' WHERE {NOTICES} AND LOCATE({outdated}, option_value);\n"
             )

@@ -17,6 +17,7 @@ from provisioning.actions import session_table
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.ndb import NdbCluster, Running
 from provisioning.clients.ssh import CommandResult, Shell
+from provisioning.dumps.tokens import quote_name
 from provisioning.durability import table
 
 READY_TIMEOUT_S = 120
@@ -24,6 +25,12 @@ PORT = 3306
 SHARED = "NDB_STORED_USER"  # the privilege of accounts that all SQL nodes share
 ATTRIBUTE, MARK_ROUNDS = "haproof", 5000
 RESERVED_IDS = "ndb_autoincrement_prefetch_sz"
+# A read by a unique key locks the key in the replica that it asks. A DELETE locks the key in the primary replica, then
+# the row, and then the key in the backup replica. So a read from the backup replica can deadlock with a DELETE.
+READ_BACKUP = "ndb_read_backup"
+# With its default `sql_mode`, MySQL changes no table that has a default date of zeros. While ALTER TABLE waits for a
+# table that a long transaction uses, all other statements on that table wait too.
+BEFORE_ALTER = "SET NAMES utf8mb4, sql_mode = '', lock_wait_timeout = 5;\n"
 ACCESS_DENIED = "ERROR 1045"  # ER_ACCESS_DENIED_ERROR
 # Run as the machine's root: auth_socket lets it in, or root's ~/.my.cnf on targets that were built by other means.
 # Without --raw, it would double each backslash of its output.
@@ -127,6 +134,20 @@ class Database:
     def reserves_ids(self) -> bool:
         """Whether the server takes ids for later rows in advance; another SQL node would then overtake them."""
         return bool(self.query(f"SELECT @@GLOBAL.{RESERVED_IDS} FROM DUAL WHERE @@GLOBAL.{RESERVED_IDS} > 1"))
+
+    def creates_backup_reads(self) -> bool:
+        """Whether NDB would read the server's new tables from backup replicas."""
+        return bool(self.query(f"SELECT @@GLOBAL.{READ_BACKUP} FROM DUAL WHERE @@GLOBAL.{READ_BACKUP}"))
+
+    def list_backup_reads(self) -> dict[str, str]:
+        """The comments of the site's tables that NDB reads from backup replicas, unless they have options for NDB."""
+        schema = quote_sql(self.site.database)
+        rows = self.query(
+            "SET NAMES utf8mb4; SELECT JSON_ARRAY(table_name, table_comment) FROM information_schema.tables "
+            f"WHERE table_schema = {schema} AND LOCATE('NDB_TABLE=', table_comment) = 0 AND BINARY table_name IN "
+            f"(SELECT BINARY table_name FROM ndbinfo.dictionary_tables WHERE database_name = {schema} AND read_backup)"
+        )
+        return dict(json.loads(row[0]) for row in rows)
 
     def serves_site(self) -> bool:
         """Whether the site's address for the database leads to this server; raises Unreachable."""
@@ -244,6 +265,7 @@ class DatabaseDeclared:
             yield "let only the machine's root log in as MySQL's root", "".join([*others, tied])
         if database.reserves_ids():
             yield f"let {database.machine.name} take one id at a time", f"SET GLOBAL {RESERVED_IDS} = 1;\n"
+        yield from self._list_backup_reads(database)
         if not database.exists():
             yield f"create the database {site.database}", database.create_statement
         if database is self.database:  # NDB gives them to the other SQL nodes
@@ -289,6 +311,18 @@ class DatabaseDeclared:
                 f"create the table {session_table.SESSIONS} in NDB, for PHP's sessions",
                 session_table.define_sessions(),
             )
+
+    def _list_backup_reads(self, database: Database) -> Iterator[tuple[str, str]]:
+        if database.creates_backup_reads():
+            yield f"let {database.machine.name} read from primary replicas", f"SET GLOBAL {READ_BACKUP} = OFF;\n"
+        schema, comments = quote_name(database.site.database), database.list_backup_reads()
+        statements = "".join(
+            f"ALTER TABLE {schema}.{quote_name(name)} ALGORITHM=INPLACE, "
+            f"COMMENT={quote_sql(f'{comment} NDB_TABLE=READ_BACKUP=0'.lstrip())};\n"
+            for name, comment in comments.items()
+        )
+        if statements:
+            yield "read the site's tables from primary replicas", BEFORE_ALTER + statements
 
     @property
     def _mark(self) -> str:

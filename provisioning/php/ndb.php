@@ -9,6 +9,7 @@ use function Haproof\setting;
 require_once __DIR__ . '/hooks.php';
 require_once __DIR__ . '/ndb-claims.php';
 require_once __DIR__ . '/ndb-notices.php';
+require_once __DIR__ . '/ndb-options.php';
 require_once __DIR__ . '/ndb-sql.php';
 require_once __DIR__ . '/ndb-transactions.php';
 
@@ -36,7 +37,7 @@ function filter_query($sql)
     if (strpos($sql, 'actionscheduler_actions t1 JOIN') !== false && uses_ndb($database)) {
         $sql = adapt_claim($sql);
     }
-    return Transaction::of($database)->admit($database, $sql);
+    return Transaction::of($database)->admit($database, adapt_option_read($sql));
 }
 
 function adapt(object $database, string $sql): string

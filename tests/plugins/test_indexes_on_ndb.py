@@ -63,7 +63,7 @@ def test_long_wait_on_the_only_sql_node_is_an_interruption(old_site: PluginSite,
 
 
 def test_build_does_not_queue_behind_a_long_transaction(old_site: PluginSite, monkeypatch) -> None:
-    monkeypatch.setattr(indexes, "LOCK_WAIT_S", 1)
+    monkeypatch.setattr(indexes, "BEFORE_ALTER", indexes.BEFORE_ALTER.replace("timeout = 5", "timeout = 1"))
     action = create_index_action(old_site)
     with old_site.locking("SELECT id FROM t LIMIT 1 FOR UPDATE"), pytest.raises(ActionFailed, match="Lock wait"):
         action.apply()

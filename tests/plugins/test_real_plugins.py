@@ -140,6 +140,6 @@ class TestOnLoopback(UsesOfPlugins):
         for customer in fill_carts(site, Product.create(site, stock=2), 2):
             customer.order({"profile": 1})
         statements = (site.root / "statements").read_text().splitlines()[-1]
-        singly = re.findall(r"SELECT option_value FROM wp_options WHERE option_name = '(\w+)'", statements)
+        singly = re.findall(r"SELECT option_value FROM wp_options WHERE [^']+'(\w+)'", statements)
         assert len(singly) < 15, singly  # 42 without shop-settings.php
         assert "From: Plum Shop" in site.mail

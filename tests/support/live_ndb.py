@@ -103,7 +103,8 @@ class LiveNdb:
         subprocess.run([*server, "--initialize-insecure"], check=True, capture_output=True)
         server += ["--ndbcluster", f"--ndb-connectstring=127.0.0.1:{self.management_port}", "--mysqlx=0"]
         server += [f"--default-storage-engine={engine}", "--default-tmp-storage-engine=InnoDB"]
-        server += ["--ndb-autoincrement-prefetch-sz=1", "--skip-networking", f"--socket={self.socket}"]
+        server += ["--ndb-autoincrement-prefetch-sz=1", "--ndb-read-backup=OFF"]
+        server += ["--skip-networking", f"--socket={self.socket}"]
 
         def creates_tables() -> bool:
             try:

@@ -43,6 +43,7 @@ NAME = f"trial{os.urandom(4).hex()}"
 PLUGIN = f"{NAME}/{NAME}.php"
 EMPTY_SCRIPT = "/wp-content/plugins/index.php"  # it costs nothing, and is closed when the site is
 BEFORE_S, RETURN_MAX_S, NFS_PORT = 15, 10, 2049
+WATCH_S = 0.02  # a small plugin closes the site for less than 0.1 s
 
 
 @pytest.fixture(scope="module")
@@ -88,12 +89,12 @@ def under_load(session, rate, duration_s, folder):
 
 
 @contextmanager
-def watching(is_up, clock):
+def watching(is_up, clock, interval_s=0.1):
     """Yields a list that gets the time of each check that has found something down."""
     times_s, ended = [], threading.Event()
 
     def watch():
-        while not ended.wait(0.1):
+        while not ended.wait(interval_s):
             began_s = clock()
             if not is_up():
                 times_s.append(began_s)
@@ -154,7 +155,7 @@ def test_only_the_maintenance_page_shows_while_a_plugin_is_updated(session, capa
         return page.ok
 
     assert read_versions() == {describe_version(1)}
-    with under_load(session, capacity / 2, 60, folder) as clock, watching(is_open, clock) as closed_s:
+    with under_load(session, capacity / 2, 60, folder) as clock, watching(is_open, clock, WATCH_S) as closed_s:
         began_s = clock()
         run_php(session, OFFER.format(name=NAME) + update)
         ended_s = clock()
@@ -163,7 +164,7 @@ def test_only_the_maintenance_page_shows_while_a_plugin_is_updated(session, capa
     assert closed_s, "the site was never closed"
     say(
         f"at {capacity / 2:.1f} visitors per second, the update took {ended_s - began_s:.1f} s, and the maintenance "
-        f"page showed for {closed_s[-1] - closed_s[0] + 0.1:.1f} s; failed requests: {dict(errors)}"
+        f"page showed for {closed_s[-1] - closed_s[0] + WATCH_S:.2f} s; failed requests: {dict(errors)}"
     )
     assert set(errors) <= {"HTTP 503"}
     failed_s = [second.at_s for second in read_record(folder, record.Second) if second.failed]
