@@ -13,6 +13,7 @@ from tests.support.live_plugins import PluginSite
 
 pytestmark = pytest.mark.plugins
 LOCK_WAIT_TIMEOUT = 1205
+DUPLICATE, ROW_IS_GONE = 1062, 1296  # when a write meets another one
 WRITE = "INSERT wp_options (option_name, option_value) VALUES ('a', 1) ON DUPLICATE KEY UPDATE option_value = RAND()"
 DELETE = "DELETE FROM wp_options WHERE option_name = 'a'"
 READ = "SELECT option_value FROM wp_options WHERE option_name = {} LIMIT 1"
@@ -34,6 +35,7 @@ def count_deadlocks(site: PluginSite, *loops: list[str]) -> int:
 
     with ThreadPoolExecutor(len(loops)) as pool:
         list(pool.map(repeat, loops))
+    assert set(errors) <= {LOCK_WAIT_TIMEOUT, DUPLICATE, ROW_IS_GONE}
     return errors[LOCK_WAIT_TIMEOUT]
 
 
@@ -43,7 +45,7 @@ def test_build_ends_deadlocks_of_reads_with_a_delete(site: PluginSite) -> None:
         f"SET GLOBAL ndb_read_backup = ON, SESSION sql_mode = ''; CREATE TABLE t ({columns}) COMMENT 'it''s\\tä'"
     )
     # Several rows, because a read is safe if the nearest replica of its key is the primary one.
-    writes = ["INSERT t (id, name) VALUES (1, 1), (2, 2), (3, 3), (4, 4)"]
+    writes = [f"INSERT t VALUES ({name}, {name}, '', CURDATE())" for name in range(1, 5)]
     writes += [f"DELETE FROM t WHERE name = {name}" for name in range(1, 5)]
     loops = [writes, *([f"SELECT day FROM t WHERE name = {name}"] for name in range(1, 5))]
     assert count_deadlocks(site, *loops)
@@ -52,7 +54,8 @@ def test_build_ends_deadlocks_of_reads_with_a_delete(site: PluginSite) -> None:
     action = DatabaseDeclared(database, list)
     database.query("".join(sql for _, sql in action._list_backup_reads(database)))
     assert list(action._list_backup_reads(database)) == []
-    assert "COMMENT='it''s" in site.describe("t")
+    comment = "SELECT table_comment FROM information_schema.tables WHERE table_schema = SCHEMA() AND table_name = 't'"
+    assert site.query(comment) == [["it's", "ä NDB_TABLE=READ_BACKUP=0"]]
     site.query("DELETE FROM t")
     assert count_deadlocks(site, *loops) == 0
 
