@@ -90,6 +90,7 @@ from chaos.record.services import (
     plan_writes,
     plan_writes_at_sql_nodes,
 )
+from chaos.record.shoppers import Shoppers
 from chaos.record.tail import Tail
 from chaos.record.workload import WritePlan
 from chaos.state import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
@@ -215,6 +216,7 @@ class DrillEngine(ABC, Generic[Data]):
     _first_fault_at_s: float = field(default=0.0, init=False)
     _steady_until_s: float | None = field(default=None, init=False)
     _slow_s: Mapping[str, float] = field(default_factory=dict, init=False)
+    _shoppers: Shoppers | None = field(default=None, init=False)
     _silencing: list[PlannedFault] = field(default_factory=list, init=False)
     _unhealed: list[PlannedFault] = field(default_factory=list, init=False)
     _has_aborted: bool = field(default=False, init=False)
@@ -540,7 +542,8 @@ class DrillEngine(ABC, Generic[Data]):
 
         def steady() -> tuple[float, float]:
             nonlocal last_reason
-            self._monitor.wait()
+            # The fault meets an order that has just begun, however seldom shoppers come.
+            self._monitor.wait(self._shoppers.get_time_to_order_s() if self._shoppers else 0.0)
             ended_s = time.monotonic() - WRITTEN_WITHIN_S
             began_s = ended_s - STEADY_S if last_reason else first_s
             if why := explain_unsteady(self._read_results(), (began_s, ended_s), intervals_s):
@@ -744,7 +747,8 @@ class DrillRun(DrillEngine[DrillData]):
         if not self.session.environment.wordpress.test_shop:
             return plan
         self.say("warming up the test shop")
-        return plan.model_copy(update={"shoppers": drill_data.shop.open()})
+        self._shoppers = drill_data.shop.open().model_copy(update={"interval_s": self._rates.order_interval_s})
+        return plan.model_copy(update={"shoppers": self._shoppers})
 
     def _delete_write_targets(self) -> None:
         # Unlike a deletion by name, this is no error if there is none.

@@ -13,7 +13,7 @@ from chaos.evaluation.outages import CONSECUTIVE_FAILURES
 from chaos.record.history import CLOUDFLARE, EMULATED, History, ProbeResult, StateChange
 from chaos.services import EDITORS
 
-PAGE_INTERVAL_S = 1.0  # between two probes of a page
+PAGE_INTERVAL_S = 1.0  # between two probes of a page, unless the record has a longer time
 
 
 def measure_impact(history: History, result: DrillResult, *, until_s: float = math.inf) -> Impact:
@@ -22,7 +22,7 @@ def measure_impact(history: History, result: DrillResult, *, until_s: float = ma
     services = {one.name: one for one in result.services if one.outages or one.was_measured(began_s, until_s)}
     waits_s = _find_longest_waits(history, result.faults, until_s)
     losses = {
-        way: _measure_loss([services[name] for name in names if name in services], result.faults, waits_s)
+        way: _measure_loss(history, [services[name] for name in names if name in services], result.faults, waits_s)
         for way, names in ADDRESS_AND_PAGES.items()
     }
     readers = _measure_readers(history, services, result.faults, waits_s)
@@ -75,7 +75,9 @@ def _measure_readers(
     if not any(name in history.header.intervals_s for name in READERS_AT.values()):
         return None
     losses = {
-        way: _measure_loss([services[name]], faults, waits_s) for way, name in READERS_AT.items() if name in services
+        way: _measure_loss(history, [services[name]], faults, waits_s)
+        for way, name in READERS_AT.items()
+        if name in services
     }
     is_emulated = any((one.subject, one.state) == (CLOUDFLARE, EMULATED) for one in history.select(StateChange))
     return ReaderImpact(losses.get("public"), losses.get("inside"), is_emulated)
@@ -112,14 +114,15 @@ def _announcer(history: History, at_s: float) -> str:
 
 
 def _measure_loss(
-    services: Sequence[ServiceResult], faults: Sequence[InjectedFault], waits_s: Mapping[str, float]
+    history: History, services: Sequence[ServiceResult], faults: Sequence[InjectedFault], waits_s: Mapping[str, float]
 ) -> VisitorLoss | None:
     """The loss on one way to the site; `services` are its address and its pages, or one of them."""
     if not services:
         return None
-    service = _select_deciding_service(services[0], services[-1])
+    interval_s = max(PAGE_INTERVAL_S, history.header.intervals_s.get(services[-1].name, 0.0))
+    service = _select_deciding_service(services[0], services[-1], interval_s)
     # Pages may go on failing in part when the address is well again.
-    longer = max(services, key=lambda one: one.down_s + one.partial_s - (one is not service) * 2 * PAGE_INTERVAL_S)
+    longer = max(services, key=lambda one: one.down_s + one.partial_s - (one is not service) * 2 * interval_s)
     partial_s = longer.down_s + longer.partial_s - service.down_s if longer is not service else service.partial_s
     forgiven = [one.forgiven for one in services if one.forgiven and one.forgiven in one.outages]
     failing = [outage for outage in longer.outages if outage.failed and outage not in forgiven]
@@ -147,7 +150,7 @@ def _measure_loss(
     )
 
 
-def _select_deciding_service(address: ServiceResult, pages: ServiceResult) -> ServiceResult:
+def _select_deciding_service(address: ServiceResult, pages: ServiceResult, interval_s: float) -> ServiceResult:
     """The address, unless pages lost more than the interval of their probes explains.
 
     If an address serves some requests, several pages in a row may fail by chance.
@@ -155,5 +158,5 @@ def _select_deciding_service(address: ServiceResult, pages: ServiceResult) -> Se
     if not (address.down_s or address.partial_s):
         return pages if pages.down_s or pages.partial_s or not address.allowed else address
     longest_s = max((outage.length_s(math.inf) for outage in pages.outages if outage.total), default=0.0)
-    by_chance = address.partial_s and longest_s < CONSECUTIVE_FAILURES * PAGE_INTERVAL_S
-    return pages if pages.down_s > address.down_s + 2 * PAGE_INTERVAL_S and not by_chance else address
+    by_chance = address.partial_s and longest_s < CONSECUTIVE_FAILURES * interval_s
+    return pages if pages.down_s > address.down_s + 2 * interval_s and not by_chance else address

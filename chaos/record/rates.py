@@ -2,10 +2,11 @@
 
 import os
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from chaos.record.pace import IDLE_CORES_BY_RATE, LOWEST_RATE, START_RATE, PacePlan
 from chaos.record.pressure import Reading, is_one_kernel, read_this_computer
+from chaos.record.shoppers import ORDER_INTERVAL_S, SHOPPERS
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.session import Session
@@ -13,19 +14,24 @@ from provisioning.session import Session
 RATES = "rates"  # subject of the reason for a drill's rates
 # For slower editors: two writes still fit into the steady phase.
 COARSE_INTERVAL_S = 2.5
+# In WooCommerce, a page takes about five times the CPU time of a plain one, and an order takes that of six such pages.
+SHOP_PAGE_INTERVAL_S, SHOP_ORDER_INTERVAL_S = 2.0, 24.0
 
 
 @dataclass(frozen=True)
 class Rates:
     """`editor_interval_s` is the least time between two requests of an editor. `reason` is empty for the file's.
 
-    With a `pace`, the probes start lower than `probes_per_second`, and follow the load.
+    With a `pace`, the probes start lower than `probes_per_second`, and follow the load. `page_interval_s` is the least
+    time between two probes of a whole page, and `order_interval_s` is the time between two orders of a shopper.
     """
 
     probes_per_second: float
     editor_interval_s: float = 0.0
     reason: str = ""
     pace: PacePlan | None = None
+    page_interval_s: float = 0.0
+    order_interval_s: float = ORDER_INTERVAL_S
 
     @classmethod
     def on_shared_computer(cls, cores: int, *, lowest: bool = False) -> "Rates":
@@ -36,13 +42,22 @@ class Rates:
         reason = f"{start:g} probes a second, and slower editors: {why}"
         return cls(most, COARSE_INTERVAL_S, reason, PacePlan(start=start, most=most))
 
+    def slow_for_shop(self) -> "Rates":
+        """With fewer pages and orders, for a test shop on the same computer."""
+        shop = f"a page every {SHOP_PAGE_INTERVAL_S:g} s, an order every {SHOP_ORDER_INTERVAL_S / SHOPPERS:g} s"
+        reason = self.reason.replace(", and ", f", {shop}, and ", 1)
+        return replace(
+            self, reason=reason, page_interval_s=SHOP_PAGE_INTERVAL_S, order_interval_s=SHOP_ORDER_INTERVAL_S
+        )
+
 
 def choose_rates(session: Session, *, lowest: bool = False) -> Rates:
     """Those of the file, unless it names none and the target shares this computer's processors."""
     chaos = session.environment.chaos
     if "probes_per_second" in chaos.model_fields_set or not _shares_kernel(session):
         return Rates(chaos.probes_per_second)
-    return Rates.on_shared_computer(os.cpu_count() or 1, lowest=lowest)
+    rates = Rates.on_shared_computer(os.cpu_count() or 1, lowest=lowest)
+    return rates.slow_for_shop() if session.environment.wordpress.test_shop else rates
 
 
 def _shares_kernel(session: Session) -> bool:

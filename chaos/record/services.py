@@ -31,7 +31,7 @@ from chaos.record.rates import Rates
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
 from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWriter, WritePlan
-from chaos.services import ORIGIN, PUBLIC_LONG_TIMEOUT, READER_OF
+from chaos.services import ORIGIN, PAGES, PUBLIC_LONG_TIMEOUT, READER_OF
 from chaos.state import TargetState
 from chaos.timers import EDITOR_TIMEOUT_S
 from common.own_pages import find_own_pages
@@ -147,15 +147,15 @@ def plan_probes(
         *(_file_and_dns_probes(environment, shell, cluster, untouched[0]) if untouched else ()),
     )
     per_second = (rates or environment.chaos).probes_per_second
-    return ProbePlan(
-        probes=tuple(limit_rate(probe, per_second) for probe in probes), pace=rates.pace if rates else None
-    )
+    page_interval_s = rates.page_interval_s if rates else 0.0
+    limited = (limit_rate(probe, per_second, page_interval_s if probe.service in PAGES else 0.0) for probe in probes)
+    return ProbePlan(probes=tuple(limited), pace=rates.pace if rates else None)
 
 
-def limit_rate(probe: AnyProbe, per_second: float) -> AnyProbe:
-    """The probe at a lower rate; pages are requested once a second in any case."""
+def limit_rate(probe: AnyProbe, per_second: float, interval_min_s: float = 0.0) -> AnyProbe:
+    """The probe at a lower rate. Only `interval_min_s` slows a probe down to less than once a second."""
     slower = probe.interval_s / (INTERVAL_S * per_second)
-    return probe.model_copy(update={"interval_s": max(probe.interval_s, min(slower, PAGE_INTERVAL_S))})
+    return probe.model_copy(update={"interval_s": max(probe.interval_s, min(slower, PAGE_INTERVAL_S), interval_min_s)})
 
 
 def create_visitor_probes(environment: Environment) -> list[PageProbe | PublicPageProbe]:

@@ -21,6 +21,7 @@ from provisioning.clients.public import PublicHost
 
 SHOPPERS = 3
 ORDER_INTERVAL_S, RETRY_AFTER_S = 6.0, 1.0
+ORDER_BEGUN_S = 0.05  # after a shopper's turn
 WARM_UP_ORDERS, WARM_UP_MAX_S = 12, 60.0
 MAIL_DOMAIN = "example.org"  # it accepts no mail (RFC 7505)
 
@@ -61,7 +62,8 @@ class Shoppers(BaseModel):
         Shoppers take turns. Only an outage makes them order at the same time, so they then want the scarce product.
         After it, each returns to their own turn: otherwise the next fault could pass unseen for a whole interval.
         """
-        first_s = due_s = time.monotonic() + number * self.interval_s / SHOPPERS
+        now_s = time.monotonic()
+        first_s = due_s = now_s + (number * self.interval_s / SHOPPERS - now_s) % self.interval_s
         wants_scarce, is_sold_out = number < SCARCE_STOCK - 1, False
         while not stop.wait(max(0.0, due_s - time.monotonic())):
             order, is_refused = self._order(f"shopper {number + 1}", due_s, is_scarce=wants_scarce)
@@ -73,6 +75,10 @@ class Shoppers(BaseModel):
             else:
                 due_s = order.ended_s + (first_s - order.ended_s) % self.interval_s
             wants_scarce = bool(order.error) and not is_sold_out
+
+    def get_time_to_order_s(self) -> float:
+        """The time until the next order has begun. Turns follow the monotonic clock, which all processes share."""
+        return (ORDER_BEGUN_S - time.monotonic()) % (self.interval_s / SHOPPERS)
 
     def try_order(self) -> str:
         """Why the shop takes no order even now; empty if it has taken one."""

@@ -114,6 +114,8 @@ def test_shoppers_take_turns_again_after_an_outage(monkeypatch):
         clock.now_s = 100.0
         plan.shop(number, orders.append, SimpleNamespace(wait=wait))
     assert sorted(one.intended_s for one in orders) == [*range(100, 112, 2), *range(116, 132, 2)]
+    clock.now_s = 100.5
+    assert plan.get_time_to_order_s() == pytest.approx(1.55)
 
 
 def test_shopper_tries_again_and_takes_another_product_when_one_is_sold_out():

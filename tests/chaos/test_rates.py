@@ -56,3 +56,12 @@ def test_slower_editors_still_write_twice_in_the_steady_phase(monkeypatch):
     assert [one.interval_s for one in usual.writers] == [0.1, 1.5, 2.0]
     assert [one.interval_s for one in coarse.writers] == [0.1, 2.5, 2.5]
     assert all(2 * one.interval_s < STEADY_S for one in coarse.writers)
+
+
+@pytest.mark.parametrize(("run", "expected"), [(run_here, (2.0, 24.0)), (run_elsewhere, (0.0, 6.0))])
+def test_test_shop_on_this_computer_gets_fewer_pages_and_orders(tmp_path, run, expected):
+    (file := tmp_path / "site.toml").write_text('name = "site"\nextends = ["lab"]\nwordpress.test_shop = true\n')
+    chosen = choose_rates(SimpleNamespace(environment=load_environment(file), shell=SimpleNamespace(run=run)))
+    assert (chosen.page_interval_s, chosen.order_interval_s) == expected
+    assert ("a page every 2 s, an order every 8 s" in chosen.reason) is (run is run_here)
+    assert 2 * chosen.page_interval_s < STEADY_S
