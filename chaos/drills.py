@@ -1,16 +1,13 @@
 """The drills: which faults hit which machines, for how long, and which of `chaos.budgets` apply."""
-# ruff: noqa: PLC0414 - the former place of these names
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from chaos.budgets import DATABASE_RECOVERY_S as DATABASE_RECOVERY_S
-from chaos.budgets import REPLICA_START_S as REPLICA_START_S
-from chaos.budgets import SQL_NODE_JOIN_S as SQL_NODE_JOIN_S
-from chaos.budgets import TUNNEL_CONNECT_S as TUNNEL_CONNECT_S
-from chaos.budgets import BudgetContext as BudgetContext
-from chaos.budgets import BudgetFunction as BudgetFunction
 from chaos.budgets import (
+    REPLICA_START_S,
+    TUNNEL_CONNECT_S,
+    BudgetContext,
+    BudgetFunction,
     allow_data_node_failover,
     allow_no_outage,
     allow_tunnel_failover,
@@ -38,19 +35,13 @@ from chaos.budgets import (
     worker_disk_full_budgets,
 )
 from chaos.faults.selection import HOST
-from chaos.services import ADDRESSES as ADDRESSES
-from chaos.services import API as API
-from chaos.services import DATA as DATA
-from chaos.services import EDITORS as EDITORS
-from chaos.services import FILES as FILES
-from chaos.services import ORIGIN as ORIGIN
-from chaos.services import PAGES as PAGES
-from chaos.services import PUBLIC as PUBLIC
-from chaos.services import PUBLIC_LONG_TIMEOUT as PUBLIC_LONG_TIMEOUT
-from chaos.services import READER_OF as READER_OF
-from chaos.services import READERS as READERS
-from chaos.services import VISITORS as VISITORS
-from chaos.services import WRITES as WRITES
+from chaos.services import (
+    API,
+    DATA,
+    PAGES,
+    VISITORS,
+    WRITES,
+)
 from chaos.timers import Budget, data_node_killed, data_node_unreachable, outage_until_restart, service_restart
 
 # By default, NDB saves so often what it has confirmed from memory (its manual, TimeBetweenGlobalCheckpoints).

@@ -1,5 +1,4 @@
 """What a visitor gets for the front page. Imports no client that takes long to load."""
-# ruff: noqa: PLC0414 - the states that these checks return were released here
 
 import socket
 import ssl
@@ -9,10 +8,7 @@ from urllib.parse import urldefrag, urljoin
 
 from requests.utils import requote_uri
 
-from chaos.part_state import HEALTHY_STATE as HEALTHY_STATE
-from chaos.part_state import NO_ADDRESS as NO_ADDRESS
-from chaos.part_state import NO_TABLES as NO_TABLES
-from chaos.part_state import NO_TUNNEL as NO_TUNNEL
+from chaos.part_state import HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL
 from common.page import explain_incomplete_page
 from provisioning.clients.public import PublicResponse, redirects_to_login
 from provisioning.clients.wordpress import INSTALLER, WordPressClient

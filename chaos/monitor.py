@@ -9,13 +9,10 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-import psutil
-
 from certificate.names import name_service
-from certificate.tolerances import CPU_TAKEN_MIN_PERCENT
 from chaos.part_state import PartState
 from chaos.progress import DowntimeTracker
-from chaos.record.history import CPU_TIME, CPU_TIME_TAKEN, MACHINES, EventWriter, StateChange
+from chaos.record.history import MACHINES, EventWriter, StateChange
 from chaos.record.pressure import build_commands, record_pressure
 from chaos.record.recorder import RecorderProcess
 from chaos.record.silence import ask_machines
@@ -39,12 +36,6 @@ class DrillStopped(Exception):
 def get_suspended_s() -> float:
     """Seconds that this computer has been suspended since its boot; the monotonic clock does not count them."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
-
-
-def read_cpu_state() -> dict[str, str]:
-    """Whether other virtual machines took CPU time from this computer since this thread's last call."""
-    taken_percent = getattr(psutil.cpu_times_percent(), "steal", 0.0)  # only Linux reports it
-    return {CPU_TIME: CPU_TIME_TAKEN if taken_percent >= CPU_TAKEN_MIN_PERCENT else "available"}
 
 
 class WallClock:

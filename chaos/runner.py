@@ -31,22 +31,18 @@ from chaos.faults.kinds import FilterFault
 from chaos.faults.marks import heal_marked, leave_mark, read_drains, read_marks
 from chaos.faults.selection import RoleSnapshot
 from chaos.limits import (
-    apply_promised_limit,
-    build_time_limit,
     compute_time_limits,
     outlast_takeovers,
     read_promised_limits,
 )
-from chaos.monitor import DrillStopped, SafetyMonitor, WallClock, get_suspended_s, read_cpu_state
+from chaos.monitor import DrillStopped, SafetyMonitor, WallClock
+from chaos.part_state import NO_RESPONSE
 from chaos.placement import spread_replicas
 from chaos.planning import (
-    EXPIRES_AFTER_S,
     REFUSED,
     DrillNotStarted,
     PlannedFault,
-    count_machines_down,
     describe_plan,
-    list_excluded_drills,
     list_targets,
     plan_rounds,
     select_targets,
@@ -60,7 +56,6 @@ from chaos.record.history import (
     EMULATED,
     FILE,
     FIRST_ATTEMPT,
-    NO_RESPONSE,
     Aborted,
     DrillHeader,
     Event,
@@ -107,30 +102,6 @@ from existing.cluster.session import AnySession
 from provisioning.actions.site import create_private_route
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.session import Session
-
-# With the names that were released in this module, and are defined in others.
-__all__ = [
-    "EXPIRES_AFTER_S",
-    "DrillEngine",
-    "DrillNotStarted",
-    "DrillRun",
-    "DrillStopped",
-    "Observer",
-    "PlannedFault",
-    "TargetFailed",
-    "apply_promised_limit",
-    "build_command",
-    "build_time_limit",
-    "count_machines_down",
-    "describe_plan",
-    "get_suspended_s",
-    "list_excluded_drills",
-    "plan_drill",
-    "plan_rounds",
-    "read_cpu_state",
-    "record_fault",
-    "select_targets",
-]
 
 STEADY_TIMEOUT_S = 180.0
 STEADY_CHECK_INTERVAL_S = 0.5

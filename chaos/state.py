@@ -1,5 +1,4 @@
 """Reads the state of a running target: roles that move between machines, timers, and whether every part is healthy."""
-# ruff: noqa: PLC0414 - the states of all parts were released here
 
 import json
 import time
@@ -21,9 +20,7 @@ from websocket import WebSocketException
 
 from chaos.database_members import MemberWatch, ReturnWatch
 from chaos.faults.selection import RoleSnapshot
-from chaos.front_page import REDIRECTS_MAX as REDIRECTS_MAX
-from chaos.front_page import VISIT_TIMEOUT_S as VISIT_TIMEOUT_S
-from chaos.front_page import check_public_host, check_site
+from chaos.front_page import VISIT_TIMEOUT_S, check_public_host, check_site
 from chaos.nas import check_mount, check_nas
 from chaos.page_cache import (
     StoredResponse,
@@ -32,15 +29,15 @@ from chaos.page_cache import (
     connect_to_wordpress,
     get_from_wordpress,
 )
-from chaos.part_state import DOWN_PREFIX as DOWN_PREFIX
-from chaos.part_state import HEALTHY_STATE as HEALTHY_STATE
-from chaos.part_state import NO_ADDRESS as NO_ADDRESS
-from chaos.part_state import NO_TABLES as NO_TABLES
-from chaos.part_state import NO_TUNNEL as NO_TUNNEL
-from chaos.part_state import STARTING as STARTING
-from chaos.part_state import TIMED_OUT as TIMED_OUT
-from chaos.part_state import TOKEN_REJECTED, Kind, PartState, to_state
-from chaos.part_state import UNFINISHED as UNFINISHED
+from chaos.part_state import (
+    HEALTHY_STATE,
+    TIMED_OUT,
+    TOKEN_REJECTED,
+    UNFINISHED,
+    Kind,
+    PartState,
+    to_state,
+)
 from chaos.record.history import OWNERS
 from chaos.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
 from common import background

@@ -16,16 +16,9 @@ import requests
 from certificate.output.redaction import Redactor
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.marks import read_marks
-from chaos.part_state import PartState, to_state
-from chaos.state import (
-    HEALTHY_STATE,
-    UNFINISHED,
-    VISIT_TIMEOUT_S,
-    TargetState,
-    list_moving_addresses,
-    list_parts,
-    run_check,
-)
+from chaos.front_page import VISIT_TIMEOUT_S
+from chaos.part_state import HEALTHY_STATE, UNFINISHED, PartState, to_state
+from chaos.state import TargetState, list_moving_addresses, list_parts, run_check
 from common import background
 from common.quotes import select_errors
 from common.timeouts import is_timeout

@@ -9,8 +9,9 @@ from functools import partial
 from http.client import HTTPException
 from textwrap import fill
 
-from chaos.front_page import HEALTHY_STATE, VISIT_TIMEOUT_S, check_public_host, check_site
+from chaos.front_page import VISIT_TIMEOUT_S, check_public_host, check_site
 from chaos.page_cache import connect_to_wordpress, get_from_wordpress
+from chaos.part_state import HEALTHY_STATE
 from common import background
 from common.provider_interface import ProviderError, import_provider
 from environments.load import EnvironmentInvalid, find_environment, is_own_site, load_environment

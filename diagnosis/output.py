@@ -8,7 +8,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from chaos.state import HEALTHY_STATE
+from chaos.part_state import HEALTHY_STATE
 from common.formats import FORMAT
 from diagnosis.cause import Checks, Conclusion, SiteState
 from environments.model import Environment

@@ -10,16 +10,8 @@ from itertools import chain
 from typing import TypeVar
 
 from chaos.page_cache import connect_to_service
-from chaos.part_state import PartState, to_state
-from chaos.state import (
-    FEW_ARP_ROUNDS,
-    HEALTHY_STATE,
-    MALFORMED_ERRORS,
-    TIMED_OUT,
-    UNREACHABLE_ERRORS,
-    TargetState,
-    list_items,
-)
+from chaos.part_state import HEALTHY_STATE, TIMED_OUT, PartState, to_state
+from chaos.state import FEW_ARP_ROUNDS, MALFORMED_ERRORS, UNREACHABLE_ERRORS, TargetState, list_items
 from common import background
 from common.quotes import select_errors, shorten
 from diagnosis.application import explain_code, explain_files

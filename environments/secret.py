@@ -6,7 +6,6 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field, model_serializer, model_validator
 
-from common.redaction import SECRET_LENGTH_MIN as SECRET_LENGTH_MIN  # noqa: PLC0414 - its former place
 from common.redaction.streams import OUTPUT
 from common.redaction.urls import list_url_secrets
 

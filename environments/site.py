@@ -14,7 +14,6 @@ from common.formats import FORMAT
 from environments.model import ApiUrl, Chaos, ClusterHost, Hypervisor, Load, Machine, Name, Nightly, Section, Ssh, Url
 from environments.roles import Role
 from environments.secret import SecretRef
-from environments.target import Target
 
 KEY = "kubeconfig"
 OTHER: Literal["other"] = "other"  # the role of a machine that Kubernetes does not know
@@ -199,10 +198,6 @@ class OwnSite(Section):
         copy = self.model_copy()
         copy._machines = machines
         return copy
-
-    def as_environment(self) -> Target:
-        """The site, with the type that both kinds of file have."""
-        return self
 
     @property
     def machines(self) -> tuple[SiteMachine, ...]:

@@ -12,6 +12,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_ssh_private_key
 from pydantic import BaseModel
 
+from common.redaction import SECRET_LENGTH_MIN
 from environments.model import (
     Chaos,
     Edge,
@@ -26,7 +27,7 @@ from environments.model import (
     WordPress,
 )
 from environments.roles import ROLES, Role
-from environments.secret import SECRET_LENGTH_MIN, SecretMissing, SecretRef
+from environments.secret import SecretMissing, SecretRef
 from environments.target import Target
 
 # The build writes these into [ndbd default]. The management server rejects a file that has a key twice.

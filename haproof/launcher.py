@@ -6,9 +6,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from haproof.location import PACKAGE, TREE
-
-__all__ = ["PACKAGE", "TREE", "find_own_command", "main"]
+from haproof.location import TREE
 
 
 def main() -> None:

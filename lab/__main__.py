@@ -18,7 +18,8 @@ from common.options import Env, QuickGroup, describe_group
 from common.poll import DeadlineExceeded, NotYet, poll
 from lab.daemon.lock import DaemonRecord, LabBusyError, find_running_daemon
 from lab.guests.login import list_running_guests, login_command
-from lab.mirror.cache import BuildError, cache_app
+from lab.mirror.cache import cache_app
+from lab.mirror.store import BuildError
 from lab.paths import Paths
 from lab.pve import hosts
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from common.folders import find_user_folder
 from environments.target import Target
-from nightly.jobs import TEMPLATES, CiJobs, list_variables, spell_permission
+from nightly.jobs import TEMPLATES, list_variables, spell_permission
 from nightly.memory import NightError
 
 TREE = Path(__file__).parents[1]
@@ -97,10 +97,6 @@ class Schedule:
             for suffix, job in jobs.items()
             for kind in ("service", "timer")
         }
-
-    def render_job(self, system: str) -> str:
-        """The configuration for the CI system `gitlab` or `github`."""
-        return CiJobs(self.environment, self.env, self.chaos).render_night(system)
 
     def install(self, units: Mapping[str, str]) -> list[str]:
         """Make `units` the only ones of the environment, and start their timers; returns a line for each change.

@@ -8,7 +8,7 @@ from functools import partial
 import typer
 from rich.console import Console
 
-from common.options import Confirm, Env, run_command
+from common.options import Confirm, Env
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
 from provisioning.action import ActionFailed
@@ -183,7 +183,3 @@ def main(env: Env, confirm: Confirm = "") -> None:
             say(f"deleted: {removal.line}")
     State.keep_identity(hash_placement(session.environment), "")  # forget the id: the next target gets a new one
     session.state.remove()
-
-
-if __name__ == "__main__":
-    run_command(main)

@@ -1,6 +1,5 @@
 """Prints the progress and the result of a build."""
 
-import subprocess
 import sys
 from collections.abc import Sequence
 
@@ -25,17 +24,6 @@ def print_build_result(console: Console, result: BuildResult, *, plan: bool) -> 
     nothing = "nothing to change" if plan else "nothing changed"
     console.print(summary if result.changed else nothing, highlight=False)
     return WOULD_CHANGE if plan and (result.changed or result.manual_settings) else 0
-
-
-def print_forecast(console: Console, name_or_file: str) -> None:
-    """Print which promises a test run will leave untested, or why that is unknown.
-
-    Kept for callers of earlier releases; plans use `steps.forecast.describe_run`.
-    """
-    command = [sys.executable, "-m", "steps.forecast", "--", name_or_file]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    text = result.stdout if result.returncode == 0 else f"cannot say which promises stay untested: {result.stderr}"
-    console.print(f"\n{text.rstrip()}", highlight=False, markup=False, soft_wrap=True)
 
 
 def create_prompt(console: Console, *, yes: bool) -> Ask:

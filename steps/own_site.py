@@ -28,9 +28,8 @@ from chaos.existing.drills import (
 from chaos.existing.front_page import FrontPage, read_front_page
 from chaos.existing.report import add_weak_point, format_machine_table
 from chaos.existing.state import SiteState
-from chaos.part_state import Kind, to_state
+from chaos.part_state import HEALTHY_STATE, Kind, to_state
 from chaos.planning import DrillNotStarted
-from chaos.state import HEALTHY_STATE
 from common.errors import describe_error
 from common.provider_interface import ProviderError
 from common.verdict import Finding, Gap, Inconclusive, NotTested, Verdict

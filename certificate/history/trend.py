@@ -14,7 +14,6 @@ from common.student import compute_critical_t
 # reports noise as worse, and as many report it as better.
 CONFIDENCE = 0.95
 EARLIER_RUNS_MIN = 3  # fewer do not show what is usual
-RESOLUTION = UNKNOWN_NOISE.resolution
 MORE_RUNS_MAX = 20
 # A figure may be worse if it alone is so with this confidence, or by its margin and so many standard deviations.
 SUSPECT_CONFIDENCE, SUSPECT_DEVIATIONS = 0.99, 4

@@ -4,15 +4,12 @@ from contextlib import suppress
 
 from pydantic import BaseModel
 
-from common.redaction import HIDDEN
 from common.redaction.filter import SecretFilter
 from common.redaction.urls import list_url_secrets
 from environments.private import list_inline_secrets
 from environments.secret import SecretMissing
 from environments.target import Target
 from environments.validation import secret_references
-
-__all__ = ["HIDDEN", "Redactor"]
 
 
 class Redactor(SecretFilter):

@@ -9,24 +9,22 @@ from dataclasses import dataclass, replace
 
 from certificate.impact import NOT_DRAINED
 from certificate.names import WATCHED, get_service_order
-from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 from certificate.verdict import select_deciding_finding
-from chaos.evaluation.causes import find_causes
 from chaos.evaluation.checkers import CHECKERS
 from chaos.evaluation.checkpoint import create_excuse
 from chaos.evaluation.doubt import Doubt
 from chaos.evaluation.explanation import explain_outage, explain_time
 from chaos.evaluation.injected import InjectedFault, add_preparations, get_recovery_s, list_injected_faults
-from chaos.evaluation.loss import RoundLoss, get_heal_s, get_response_max_s, is_delay_only, start_at_fault
+from chaos.evaluation.loss import get_heal_s
 from chaos.evaluation.readings import RecordReadings
 from chaos.evaluation.service import Measurements, ServiceResult
 from chaos.evaluation.updates import summarize_updates
 from chaos.evaluation.waits import Wait, measure_waits
 from chaos.evaluation.writes import WriteSummary, summarize_writes
+from chaos.part_state import NO_RESPONSE
 from chaos.record.history import (
     CPU_TIME,
     DROPPED,
-    NO_RESPONSE,
     OF_MACHINE,
     UPDATE,
     FaultEvent,
@@ -38,20 +36,6 @@ from chaos.record.history import (
     WriteResult,
 )
 from common.verdict import Finding, Verdict
-
-# With the names that were released in this module, and are defined in others.
-__all__ = [
-    "PAGE_RESPONSE_MAX_S",
-    "RESPONSE_MAX_S",
-    "DrillResult",
-    "RoundLoss",
-    "ServiceResult",
-    "evaluate_record",
-    "find_causes",
-    "get_response_max_s",
-    "is_delay_only",
-    "start_at_fault",
-]
 
 # A change in the state of these parts does not mean that the target itself detected the fault.
 EXTERNAL_CHECKS = {"machines", "restarts", "endpoints", "site", "page caches", "MetalLB", "clock", CPU_TIME}

@@ -7,7 +7,8 @@ import math
 from collections.abc import Sequence
 
 from chaos.evaluation.injected import InjectedFault
-from chaos.record.history import ANSWERS, DROPPED, MACHINES, NO_RESPONSE, OF_MACHINE, History, StateChange
+from chaos.part_state import NO_RESPONSE
+from chaos.record.history import ANSWERS, DROPPED, MACHINES, OF_MACHINE, History, StateChange
 from chaos.timers import Timers
 
 POWER_FAULTS = ("power cut", "shutdown", "plug pulled", "hypervisor lost")

@@ -11,9 +11,9 @@ from chaos.evaluation.loss import get_heal_s
 from chaos.evaluation.outages import Outage, name_error
 from chaos.evaluation.recovery import explain_old_pages
 from chaos.evaluation.service import Measurements
-from chaos.record.history import NO_RESPONSE, History, Pressure, ProbeResult, StateChange
+from chaos.part_state import HEALTHY_STATE, NO_RESPONSE
+from chaos.record.history import History, Pressure, ProbeResult, StateChange
 from chaos.services import ADDRESSES, API, READERS
-from chaos.state import HEALTHY_STATE
 
 NOT_FOUND = "not found"
 PARTS = ("nodes", "replicas", "endpoints", "add-ons", "workloads", "database")  # as the monitor records them

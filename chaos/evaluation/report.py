@@ -15,9 +15,11 @@ from certificate.names import WATCHED, WRITE_NAMES, get_service_order, name_serv
 from certificate.output import page
 from certificate.prediction import PredictedLoss
 from certificate.waits import SHOPPERS, describe_waits
-from chaos.evaluation.drill import DrillResult, ServiceResult, evaluate_record, get_response_max_s, is_delay_only
+from chaos.evaluation.drill import DrillResult, evaluate_record
+from chaos.evaluation.loss import get_response_max_s, is_delay_only
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.resolution import describe_rates, measure_resolution_s
+from chaos.evaluation.service import ServiceResult
 from chaos.evaluation.split import describe_splits
 from chaos.evaluation.timeline import MACHINES_MAX, render_svg
 from chaos.evaluation.visitors import measure_impact, measure_rounds

@@ -4,7 +4,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from chaos.evaluation.injected import InjectedFault
-from chaos.record.history import NO_RESPONSE, OWNERS, History, StateChange, WriteResult
+from chaos.part_state import NO_RESPONSE
+from chaos.record.history import OWNERS, History, StateChange, WriteResult
 from common.verdict import Finding, Verdict
 
 AND = " and "  # between the owners in a state

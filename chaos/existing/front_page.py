@@ -10,7 +10,8 @@ from urllib.parse import urldefrag, urljoin, urlsplit
 import requests
 from requests.utils import requote_uri
 
-from chaos.state import HEALTHY_STATE, NO_TABLES, REDIRECTS_MAX, VISIT_TIMEOUT_S
+from chaos.front_page import REDIRECTS_MAX, VISIT_TIMEOUT_S
+from chaos.part_state import HEALTHY_STATE, NO_TABLES
 from common.cdn import explain_stored
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS

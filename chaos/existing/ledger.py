@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from chaos.existing.state import connect_visitor
+from chaos.existing.front_page import connect_visitor
 from chaos.record.history import StoredItem
 from chaos.record.ledger import PREFIX
 from chaos.record.workload import EditorLogin

@@ -10,12 +10,7 @@ from certificate.output.page import RESULTS, VERDICT
 from certificate.prediction import PredictedLoss
 from chaos.evaluation.report import describe_watched
 from common.verdict import Finding, Verdict
-from diagnosis.own_site import diagnose_site as diagnose_site  # noqa: PLC0414
-from diagnosis.own_site import format_status as format_status  # noqa: PLC0414
-from existing.advice.text import format_check as format_check  # noqa: PLC0414 - its former place
-from existing.advice.text import format_predictions as format_predictions  # noqa: PLC0414
-from existing.advice.text import format_remedies as format_remedies  # noqa: PLC0414
-from existing.advice.text import wrap as wrap  # noqa: PLC0414
+from existing.advice.text import wrap
 from existing.cluster.facts import SiteFacts
 from existing.cluster.weak_points import explain_dependence
 

@@ -18,14 +18,16 @@ from certificate.prediction import PredictedLoss
 from chaos.budgets import BudgetContext
 from chaos.evaluation.outages import explain_unsteady
 from chaos.existing import drills
+from chaos.existing.front_page import visit
 from chaos.existing.gate import FaultRefused, Gate
 from chaos.existing.ledger import SiteData
-from chaos.existing.state import SiteState, visit
+from chaos.existing.state import SiteState
 from chaos.existing.watch import aim_probe, plan_watch
 from chaos.faults.drain import DRAIN, evict_pods
 from chaos.faults.selection import RoleSnapshot
 from chaos.limits import read_promised_limits
 from chaos.monitor import DrillStopped
+from chaos.part_state import HEALTHY_STATE
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record import services
 from chaos.record.history import PREDICTION, EventWriter, StoredItem
@@ -33,7 +35,7 @@ from chaos.record.logs import Events
 from chaos.record.probe import AnyProbe, ClusterProbe, ProbePlan, UrlProbe
 from chaos.record.workload import AnyWriter, PostWriter, UploadWriter, WritePlan, write_item
 from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillEngine, DrillRun, TargetFailed, WrittenData
-from chaos.state import HEALTHY_STATE, UNREACHABLE_ERRORS
+from chaos.state import UNREACHABLE_ERRORS
 from chaos.timers import EDITOR_TIMEOUT_S, Timers
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine

@@ -6,21 +6,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
-from chaos.existing.front_page import connect_visitor, visit
+from chaos.existing.front_page import visit
 from chaos.faults.cutoff import is_up
 from chaos.faults.selection import RoleSnapshot
-from chaos.part_state import PartState
-from chaos.state import (
-    HEALTHY_STATE,
-    VISIT_TIMEOUT_S,
-    StateReader,
-    TargetState,
-    find_stale_endpoints,
-    find_stale_pods,
-    require_healthy,
-)
+from chaos.front_page import VISIT_TIMEOUT_S
+from chaos.part_state import HEALTHY_STATE, PartState
+from chaos.state import StateReader, find_stale_endpoints, find_stale_pods, require_healthy
 from chaos.timers import Timers
 from common import background
 from environments.site import OTHER, SiteMachine
@@ -29,8 +21,6 @@ from existing.cluster.facts import Danger
 from existing.cluster.objects import is_alive, is_ready, list_unready, read_workloads, remove_kind, select_pods
 from existing.cluster.session import SiteSession
 from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable, Item
-
-__all__ = ["SiteState", "connect_visitor", "visit"]  # the last two were released in this module
 
 ATTEMPTS = 3  # to reach a machine before it counts as down
 
@@ -43,12 +33,6 @@ class SiteState(StateReader):
     _began_s: float = field(default_factory=time.time, kw_only=True)
     _answering: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)
     _denied: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)  # parts without a right
-
-    if not TYPE_CHECKING:  # released names, as in SiteSession
-        cluster = TargetState.cluster
-        ndb = TargetState.ndb
-        public_host = TargetState.public_host
-        readers = TargetState.readers
 
     @cached_property
     def reader(self) -> ClusterReader:

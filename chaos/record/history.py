@@ -15,7 +15,6 @@ from typing import Annotated, Any, Literal, TextIO, TypeVar
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
-from chaos.part_state import NO_RESPONSE as NO_RESPONSE  # noqa: PLC0414 - records have it
 from common.errors import CommandError
 from common.formats import Versioned
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from chaos.faults.selection import RoleSnapshot
-from chaos.nas import NFS_PORT as NFS_PORT  # noqa: PLC0414 - its former place
+from chaos.nas import NFS_PORT
 from chaos.record.browser import list_files
 from chaos.record.history import NOT_MOUNTED
 from chaos.record.ledger import DrillData

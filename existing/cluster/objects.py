@@ -241,13 +241,6 @@ class ClusterObjects:
         """The arguments, variables and ConfigMaps of a Pod as one text. It may contain passwords."""
         return f"{self.read_options(pod)}\n{self.read_files(pod)}"
 
-    def refers_to(self, pod: Item, service: str) -> bool:
-        """Whether the settings of a Pod have the host name of the Service `NAMESPACE/NAME`."""
-        namespace, name = map(re.escape, service.split("/"))
-        is_near = service.startswith(f"{get_namespace(pod)}/")
-        pattern = rf"(?<![\w-])(?<![^/]/){name}(\.{namespace}(\.svc[\w.]*)?){'?' * is_near}(?![\w.-])"
-        return bool(re.search(pattern, self.read_settings(pod)))
-
     def is_pinned(self, pod: Item) -> bool:
         """Whether a replacement of this Pod can only run on the same node."""
         owner = get_owner(pod)

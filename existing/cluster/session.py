@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
 
@@ -50,12 +49,6 @@ class SiteSession:
     drilled: set[str] = field(default_factory=set, kw_only=True, compare=False)
     mismatch: str = field(default="", kw_only=True)
     repeats_reads: bool = field(default=True, kw_only=True)
-
-    if not TYPE_CHECKING:  # released names, which work only for built targets: mypy refuses their use
-        build = Session.build
-        cluster = Session.cluster
-        database = Session.database
-        ndb = Session.ndb
 
     @classmethod
     def of(cls, site: OwnSite, facts: SiteFacts) -> "SiteSession":

@@ -1,5 +1,4 @@
 """`haproof lab cache`: show or clean the entries of `lab.mirror.store`."""
-# ruff: noqa: PLC0414 - the former place of these names
 
 import shutil
 import time
@@ -7,16 +6,7 @@ from typing import Annotated
 
 import typer
 
-from lab.mirror.store import PARTIAL as PARTIAL
-from lab.mirror.store import BuildError as BuildError
-from lab.mirror.store import Cache as Cache
-from lab.mirror.store import Entry as Entry
-from lab.mirror.store import Progress as Progress
-from lab.mirror.store import Recipe as Recipe
-from lab.mirror.store import apt_archive as apt_archive
-from lab.mirror.store import builds as builds
-from lab.mirror.store import key as key
-from lab.mirror.store import size_bytes as size_bytes
+from lab.mirror.store import BuildError, Entry, apt_archive, builds, key, size_bytes
 from lab.paths import Paths
 
 cache_app = typer.Typer(help="Show or clean the cache of built packages and images.")

@@ -9,7 +9,6 @@ from load.capacity.demand import fit_demand
 from load.capacity.result import NO_FAULT, CapacitySearch
 
 SIZES = (1, 2, 5, 10)  # multiples of today's traffic
-COPIES_MAX = 1000
 
 
 @dataclass(frozen=True)
@@ -78,14 +77,3 @@ def estimate_sizes(searches: Sequence[CapacitySearch]) -> list[TrafficSize]:
         )
         for times in SIZES
     ]
-
-
-def count_copies(contention: float, coherency: float, times: float) -> int | None:
-    """The smallest number of copies that does `times` the work of one; None if no number does.
-
-    p copies do p / (1 + s (p - 1) + k p (p - 1)) times as much, where s is `contention` and k is `coherency` (Gunther,
-    Guerrilla Capacity Planning, 4.4). Both must be measured with several numbers of copies: those of `fit_law` describe
-    waiting requests, and size nothing.
-    """
-    law = usl.ScalabilityLaw(1, contention, coherency)
-    return next((count for count in range(1, COPIES_MAX + 1) if law.throughput(count) >= times), None)

@@ -18,7 +18,6 @@ from provisioning.clients import eviction
 from provisioning.clients.kubernetes import CONTROLLER_MANAGER, REQUEST_TIMEOUT_S, Cluster
 
 CORDONED = "haproof/cordoned"  # annotation by which a build finds nodes that an interrupted build left cordoned
-MIRROR = eviction.MIRROR  # its former place
 DRAIN_TIMEOUT_S = 300
 
 

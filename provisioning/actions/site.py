@@ -30,8 +30,7 @@ from provisioning.clients.private_route import RELAY, SshRoute, explain_failure
 from provisioning.clients.ssh import Shell
 from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
 from provisioning.nas.place import Place
-from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, count_processes, read_code
-from provisioning.php import extra_configuration as extra_configuration  # noqa: PLC0414 - its former place
+from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, count_processes, extra_configuration, read_code
 
 NAMESPACE = "default"
 NOT_ENDED = "status.phase!=Failed,status.phase!=Succeeded"
@@ -73,9 +72,6 @@ CHECK_FILES = (
 STALE = "Stale file handle"
 # An error that does not go away: the registry has no such image.
 NO_SUCH_IMAGE = re.compile(r"Failed to pull image .*: not found")
-# The filters that hosts.php switches off, and how: for callers that add their own code to wp-config.php.
-PASSWORD_SWITCHES = ("xmlrpc_enabled", "wp_is_application_passwords_available")
-SWITCH_OFF = "$GLOBALS['wp_filter']['{}'][PHP_INT_MAX][] = ['function' => '__return_false', 'accepted_args' => 0]; "
 
 
 def create_secret(environment: Environment) -> dict[str, Any]:

@@ -3,17 +3,15 @@
 As a program, this module prints a dump as `provisioning.dumps` converts it.
 """
 
-import gzip
 import math
 import os
 import re
 import signal
 import stat
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from urllib.parse import urlsplit
 
 from common.text import escape_line, limit_list
@@ -21,7 +19,7 @@ from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import ActionFailed
 from provisioning.backup import content
-from provisioning.backup.content import CACHE, CONTENT, ContentWalk
+from provisioning.backup.content import CONTENT, ContentWalk
 from provisioning.backup.inventory import Inventory
 from provisioning.backup.omissions import ALL_IN_ONE, lacks_activations, list_files_beside, list_missing_parts
 from provisioning.backup.package import read_package
@@ -29,7 +27,6 @@ from provisioning.backup.settings import create_file_job
 from provisioning.clients.ssh import Shell
 from provisioning.dumps.errors import DumpFileError
 from provisioning.dumps.findings import Findings
-from provisioning.dumps.ndb import CHARACTER_SIZES, KEY_SIZE_MAX, ROW_SIZE_MAX, TEXT_BYTES
 from provisioning.dumps.output import write_sql
 from provisioning.dumps.placeholder import PLACEHOLDER
 from provisioning.dumps.plan import ImportPlan, plan_import
@@ -37,20 +34,6 @@ from provisioning.dumps.site import PREFIX
 from provisioning.dumps.unpack import EXPORT_ADVICE, is_from_finder, read_chunks, refuse_other_database
 from provisioning.php import read_files
 from provisioning.protection.review import ADVICE, Review
-
-__all__ = [
-    "CACHE",
-    "CHARACTER_SIZES",
-    "KEY_SIZE_MAX",
-    "PREFIX",
-    "ROW_SIZE_MAX",
-    "TEXT_BYTES",
-    "ExistingSite",
-    "Findings",
-    "convert",
-    "read_existing_site",
-    "read_lines",
-]
 
 COPY_TIMEOUT_S = 24 * 3600
 OWNER = "www-data"  # as in `nodes.nfs`, which only pyinfra's process can import
@@ -60,25 +43,6 @@ SQLITE_FILES = (f"{CONTENT}/database/.ht.sqlite",)  # of WordPress's plugin for 
 NAMES_MAX = 10  # of files in one remark
 PROBLEMS_MAX, RULES_MAX = 8, 40  # in one message
 MEMORY_RESERVE = 1.5  # room for growth; NDB also keeps 5 % for restarts
-
-
-def read_lines(dump: Path) -> Iterator[bytes]:
-    """The lines of a dump, which may be compressed."""
-    with gzip.open(dump) if dump.suffix == ".gz" else dump.open("rb") as file:
-        yield from file
-
-
-def convert(lines: Iterable[bytes], findings: Findings, administrator: str = "") -> Iterator[bytes]:
-    """The lines of a dump with tables that NDB accepts.
-
-    Adds what it finds to `findings`, also whether the user `administrator` exists.
-    """
-    with NamedTemporaryFile(prefix="haproof-") as file:  # the conversion reads a dump twice
-        file.writelines(lines)
-        file.flush()
-        plan = plan_import(read_chunks(Path(file.name)), findings, administrator)
-        for sql in write_sql(read_chunks(Path(file.name)), plan):
-            yield from sql.splitlines(keepends=True)
 
 
 @dataclass(frozen=True)

@@ -14,8 +14,7 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import OtpInbox
 from environments.secret import Secret
 from provisioning.clients.cloudflare import PERMISSION_DENIED, ServiceToken
-from provisioning.clients.public import PublicHost
-from provisioning.clients.public import redirects_to_login as redirects_to_login  # noqa: PLC0414 - its released name
+from provisioning.clients.public import PublicHost, redirects_to_login
 
 SESSION_COOKIE = "CF_Authorization"
 PIN = re.compile(r"\b\d{6}\b")

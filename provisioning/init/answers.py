@@ -5,9 +5,10 @@ import ssl
 from pathlib import Path
 from typing import Any
 
+from common.redaction import SECRET_LENGTH_MIN
 from environments.backup_place import explain_own_device, list_own_devices
 from environments.load import EnvironmentInvalid, merge_settings, validate_settings
-from environments.secret import SECRET_LENGTH_MIN, SecretMissing, SecretRef
+from environments.secret import SecretMissing, SecretRef
 from provisioning.init.prompt import InvalidAnswer
 
 # The table and the key of each question's setting.

@@ -6,20 +6,8 @@ from typing import Any
 from environments.model import Environment, Hypervisor
 from environments.secret import SecretRef
 from provisioning.init.answers import check_reference, parse_secret
-from provisioning.init.prompt import InvalidAnswer, NoAnswer, Questions, name_option
+from provisioning.init.prompt import InvalidAnswer, Questions
 from provisioning.init.secrets import SecretsFolder
-
-__all__ = [
-    "NoAnswer",
-    "Questions",
-    "ask_for_access",
-    "ask_for_backup",
-    "ask_for_edge",
-    "ask_for_nas",
-    "ask_for_page_cache",
-    "ask_for_site",
-    "name_option",
-]
 
 
 def ask_for_access(

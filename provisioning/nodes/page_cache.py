@@ -11,8 +11,14 @@ from environments.roles import Role
 from provisioning.clients.systemd import started_before
 from provisioning.edge import connector
 from provisioning.nodes import facts
-from provisioning.nodes.common import REREAD as REREAD  # noqa: PLC0414 - its former place
-from provisioning.nodes.common import install_packages, load_rules, reload_after, run_after, write_file, write_unit_file
+from provisioning.nodes.common import (
+    install_packages,
+    load_rules,
+    reload_after,
+    run_after,
+    write_file,
+    write_unit_file,
+)
 from provisioning.nodes.job import Job, NodeJob, PageCacheJob
 from provisioning.nodes.texts import render, render_vcl
 from provisioning.page_cache import crawler, layout, resets

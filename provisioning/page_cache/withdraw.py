@@ -107,11 +107,6 @@ def remove_copies(shell: Shell, patterns: Sequence[str]) -> dict[Machine, Remova
     return removals
 
 
-def withdraw_pages(shell: Shell, patterns: Sequence[str]) -> dict[Machine, str]:
-    """Drop pages on all caches; returns for each machine why that failed, or an empty text."""
-    return {machine: removal.failure for machine, removal in remove_copies(shell, patterns).items()}
-
-
 def _describe(copies: int | None) -> str:
     words = {None: "removed all copies", 0: "had no copy", 1: "removed 1 copy"}
     return words.get(copies, f"removed {copies} copies")

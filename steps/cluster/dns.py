@@ -4,7 +4,7 @@ import re
 
 from pytest_bdd import then, when
 
-from chaos.evaluation.drill import PAGE_RESPONSE_MAX_S
+from certificate.tolerances import PAGE_RESPONSE_MAX_S
 from provisioning.actions.addons import DNS_LABEL
 from provisioning.actions.site import NAMESPACE
 from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster

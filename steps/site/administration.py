@@ -13,9 +13,8 @@ from pytest_bdd import given, then
 
 from common.verdict import NotTested
 from environments.model import Environment
-from provisioning.clients.access import redirects_to_login
 from provisioning.clients.cloudflare import PROTECTED, Account
-from provisioning.clients.public import PublicHost, PublicResponse
+from provisioning.clients.public import PublicHost, PublicResponse, redirects_to_login
 from provisioning.clients.wordpress import (
     BEHIND_TLS,
     ApplicationPassword,

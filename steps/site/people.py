@@ -3,7 +3,8 @@
 import pytest
 from pytest_bdd import then
 
-from chaos.state import HEALTHY_STATE, TargetState, is_late
+from chaos.part_state import HEALTHY_STATE
+from chaos.state import TargetState, is_late
 from common.poll import NotYet, poll
 from diagnosis.trace import Tracer
 from provisioning.session import Session

@@ -16,7 +16,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from certificate.output.attestation import verify
-from certificate.output.redaction import HIDDEN, Redactor
+from certificate.output.redaction import Redactor
+from common.redaction import HIDDEN
 from environments.load import find_environment
 from environments.secret import Secret
 from tests.leaks import find_leaking_processes, find_leaks, find_secrets, watch_processes

@@ -24,10 +24,11 @@ from certificate.history.figures import FRONT_PAGE, collect_drill_figures, colle
 from certificate.history.trend import compare_figures, effect
 from certificate.output.attestation import FILE, PUBLIC_KEY, NotSigned, ensure_own_key, sign, verify
 from certificate.output.evidence import Evidence, write_reports
-from certificate.output.redaction import HIDDEN, Redactor
+from certificate.output.redaction import Redactor
 from certificate.promises import Promise
 from certificate.record import PromiseRecord, Record, ScenarioRecord, Software
 from certificate.verdict import NOT_SELECTED, EvaluatedPromise, Outcome, decide_outcome, summarize_promises
+from common.redaction import HIDDEN
 from common.verdict import Finding, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Environment, Machine

@@ -25,6 +25,8 @@ from chaos.evaluation.report import format_result
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import FilterFault
 from chaos.faults.scripts import READ_DROPPED
+from chaos.part_state import HEALTHY_STATE
+from chaos.planning import DrillNotStarted, describe_plan, select_targets
 from chaos.record import pressure, services, silence
 from chaos.record.help import FRESH_PORTS, read_help
 from chaos.record.history import (
@@ -44,10 +46,9 @@ from chaos.record.history import (
 )
 from chaos.record.ledger import DrillData
 from chaos.record.rates import Rates
-from chaos.runner import DrillNotStarted, DrillRun, describe_plan, select_targets
+from chaos.runner import DrillRun
 from chaos.schedule import create_drill
 from chaos.services import PUBLIC, VISITORS
-from chaos.state import HEALTHY_STATE
 from chaos.timers import Budget, Timers
 from common.poll import poll
 from common.verdict import Finding, NotApplicable, NotTested, Verdict

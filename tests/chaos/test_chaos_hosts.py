@@ -16,9 +16,9 @@ from chaos.faults.heal import heal_target
 from chaos.faults.journal import HealFailed, Journal, PendingHeal
 from chaos.faults.owner import Owner
 from chaos.faults.selection import RoleSnapshot
+from chaos.part_state import HEALTHY_STATE
 from chaos.planning import forecast_gaps, plan_rounds
 from chaos.runner import plan_drill
-from chaos.state import HEALTHY_STATE
 from chaos.timers import Timers, data_node_unreachable, in_sequence, sql_node_lost
 from common.verdict import NotTested, Verdict
 from diagnosis.cause import Analysis, Checks, MachineReport

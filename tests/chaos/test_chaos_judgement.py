@@ -10,7 +10,8 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos.__main__ import app
-from chaos.evaluation.drill import evaluate_record, is_delay_only
+from chaos.evaluation.drill import evaluate_record
+from chaos.evaluation.loss import is_delay_only
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.visitors import measure_rounds
 from chaos.record.history import (

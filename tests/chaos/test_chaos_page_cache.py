@@ -16,12 +16,13 @@ from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, FaultStep
 from chaos.evaluation.report import build_verdict, format_result, write_report
 from chaos.faults.selection import RoleSnapshot, select_machines
+from chaos.part_state import HEALTHY_STATE
 from chaos.record import services
 from chaos.record.history import CLOUDFLARE, EMULATED, FILE, History, StateChange
 from chaos.record.probe import PageProbe, run_probe
 from chaos.schedule import create_drill
 from chaos.services import ORIGIN, READERS
-from chaos.state import CACHES, HEALTHY_STATE, METALLB
+from chaos.state import CACHES, METALLB
 from chaos.timers import NO_OUTAGE, Timers
 from common.poll import DeadlineExceeded
 from common.verdict import Verdict

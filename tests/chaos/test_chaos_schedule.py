@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.drills import FaultStep
-from chaos.runner import count_machines_down, select_targets
+from chaos.planning import count_machines_down, select_targets
 from chaos.schedule import FAULTS, create_drill, create_schedule, reduce_schedule
 from tests.chaos.test_chaos_fault import FACTS
 

@@ -22,8 +22,8 @@ from typer.testing import CliRunner
 from chaos import __main__ as commands
 from chaos import nas
 from chaos.faults.journal import PendingHeal
-from chaos.record.history import NO_RESPONSE
-from chaos.state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, list_parts, run_check
+from chaos.part_state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_RESPONSE, NO_TABLES, NO_TUNNEL
+from chaos.state import list_parts, run_check
 from common import background
 from common.provider_interface import ProviderDown
 from diagnosis import checks as status

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from chaos.state import HEALTHY_STATE
+from chaos.part_state import HEALTHY_STATE
 from diagnosis import checks as status
 from diagnosis import trace as tracing
 from diagnosis.cause import CRASHING, Cause, MachineReport, SiteState, Trace

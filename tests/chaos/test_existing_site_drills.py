@@ -25,8 +25,8 @@ from chaos.faults.journal import Journal
 from chaos.faults.kinds import KINDS, PodFault
 from chaos.own.drills import load_own_drills
 from chaos.own.feature import FeatureInvalid
+from chaos.part_state import HEALTHY_STATE
 from chaos.record.probe import ProbePlan, run_probe
-from chaos.state import HEALTHY_STATE
 from common.poll import poll
 from common.verdict import Finding, NotTested, Verdict
 from existing.cluster.session import SiteSession, open_site

@@ -5,7 +5,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from chaos.existing.front_page import read_front_page
-from chaos.state import HEALTHY_STATE
+from chaos.part_state import HEALTHY_STATE
 from environments.site import Site
 from tests.support.existing_site import serve_by_https, serve_site
 from tests.support.served import run_server

@@ -8,7 +8,8 @@ from chaos.drills import DRILLS
 from chaos.evaluation.report import build_verdict
 from chaos.faults.kinds import KINDS, FaultTarget, ShellFault
 from chaos.faults.selection import TargetUnavailable
-from chaos.record.history import NO_RESPONSE, OWNERS, History, StateChange, StoredItem, WriteResult
+from chaos.part_state import NO_RESPONSE
+from chaos.record.history import OWNERS, History, StateChange, StoredItem, WriteResult
 from common.verdict import Verdict
 from environments.sections.nightly import ExtraDrill
 from tests.support.drill_records import DATA, STEADY_S, Loss, create_record, evaluate, load, plan

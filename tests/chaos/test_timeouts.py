@@ -14,7 +14,8 @@ import urllib3
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.state import HEALTHY_STATE, TIMED_OUT, UNFINISHED, HealthUnknown, require_healthy, run_check
+from chaos.part_state import HEALTHY_STATE, TIMED_OUT, UNFINISHED
+from chaos.state import HealthUnknown, require_healthy, run_check
 from common.poll import DeadlineExceeded, NotYet
 from diagnosis import checks as status
 from diagnosis import glance

@@ -13,9 +13,10 @@ import pytest
 
 from environments.load import find_environment, load_environment
 from provisioning.action import ActionFailed
-from provisioning.backup.existing import Findings, convert, read_existing_site, read_lines
+from provisioning.backup.existing import read_existing_site
 from provisioning.backup.rebuild import find_source
 from provisioning.dumps import unpack
+from provisioning.dumps.findings import Findings
 from provisioning.dumps.output import write_sql
 from provisioning.dumps.plan import plan_import
 from tests.support.dumps import ADMINISTRATOR, LAYOUTS, create_dump, create_tables, write_site
@@ -25,9 +26,13 @@ DUMP = create_dump()
 NOTES = "CREATE TABLE wp_notes (id int, note text);\n"
 
 
+def convert(dump: bytes, findings: Findings, administrator: str = "") -> bytes:
+    return b"".join(write_sql([dump], plan_import([dump], findings, administrator)))
+
+
 def import_dump(dump: str) -> tuple[str, Findings]:
     findings = Findings()
-    sql = b"".join(convert([dump.encode(errors="surrogateescape")], findings, "editor"))
+    sql = convert(dump.encode(errors="surrogateescape"), findings, "editor")
     assert findings.problems == []
     return sql.decode(errors="surrogateescape"), findings
 
@@ -208,7 +213,7 @@ def test_command_prints_the_dump_unless_it_has_changed_since_the_plan(tmp_path: 
     site = read_existing_site(ENVIRONMENT, write_site(tmp_path, DUMP.replace("www.example", "blog.example")))
     assert site.remarks[0].startswith("keep links to https://blog.example.org in posts; they work if blog.example.org")
     done = subprocess.run(site.create_dump_command(), capture_output=True, check=True)
-    assert done.stdout == b"".join(convert(read_lines(site.dump), Findings()))
+    assert done.stdout == convert(b"".join(unpack.read_chunks(site.dump)), Findings())
     write_site(tmp_path, DUMP.partition("-- Dump completed")[0])
     done = subprocess.run(site.create_dump_command(), capture_output=True, check=False)
     assert (done.returncode, done.stdout) == (1, b"")

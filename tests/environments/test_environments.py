@@ -23,7 +23,7 @@ from environments.secret import SecretRef
 from environments.validation import matches_host
 from lab.daemon import certificates, credentials
 from lab.daemon.supervisor import ensure_ssh_key
-from provisioning.actions.site import extra_configuration
+from provisioning.php import extra_configuration
 
 SECRET = "s3cr3t-that-must-not-show"
 # Patterns of keys that may differ between lab.toml and seed.toml: download sources, credentials, limits of drills and

@@ -15,7 +15,7 @@ import pytest
 from chaos.existing.front_page import read_front_page
 from chaos.existing.gate import FaultRefused, Gate
 from chaos.existing.watch import aim_probe
-from chaos.state import HEALTHY_STATE
+from chaos.part_state import HEALTHY_STATE
 from environments.load import EnvironmentInvalid
 from environments.site import Site
 from existing.cluster.session import accept_cluster, open_site

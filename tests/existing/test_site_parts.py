@@ -6,8 +6,8 @@ import pytest
 
 from chaos.existing.drills import describe_drills, explain_untested_store
 from existing.advice.text import format_check
-from existing.cluster.discovery import SiteUnclear
 from existing.cluster.facts import SiteFacts
+from existing.cluster.machines import SiteUnclear
 from existing.cluster.weak_points import describe_parts, list_unexamined, list_weak_points
 from tests.support.clusters import (
     ALL,

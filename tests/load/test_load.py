@@ -25,7 +25,7 @@ from load.capacity import report as capacity_report
 from load.capacity import search as capacity
 from load.capacity import usl
 from load.capacity.result import CapacityResult, CapacitySearch, TrialRecord
-from load.capacity.sizing import count_copies, estimate_sizes, find_saturation_point, fit_law
+from load.capacity.sizing import estimate_sizes, find_saturation_point, fit_law
 from load.plan import Plan
 from load.results import report
 from load.results.machine_load import MachineLoad, describe_bottleneck, summarize_machine_load
@@ -507,12 +507,6 @@ def test_saturation_point_is_the_laws_maximum_only_within_tested_rates() -> None
 
 
 def test_sizes_are_multiples_of_the_lowest_capacity_and_ignore_the_law() -> None:
-    assert count_copies(0, 0, 10) == 10
-    # If 8% of the work is serial, 10 copies do 1/(0.08 + 0.92/10) = 5.8 times the work of one (Amdahl).
-    assert count_copies(0.08, 0, 5.8) == 10
-    assert count_copies(0.08, 0.002, 10) is None
-    # The upper end of a wide interval can be above 1; one copy still does the work of one.
-    assert count_copies(1.2, 0.002, 1) == 1
     rows = estimate_sizes([create_search("a worker is down", 17.0, 19.0), create_search()])
     assert [row.rate for row in rows] == [17.0, 34.0, 85.0, 170.0]
     assert [row.linear for row in rows] == [1, 2, 5, 10]

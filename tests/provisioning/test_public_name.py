@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from chaos.front_page import NO_ADDRESS
+from chaos.part_state import NO_ADDRESS
 from diagnosis import glance
 from load.run import LoadNotStarted, resolve_target
 from provisioning.bringup import create_actions

@@ -7,8 +7,7 @@ import pytest
 
 from chaos.drills import DRILLS
 from chaos.evaluation.drill import DrillResult
-from common.verdict import Finding, Verdict
-from steps.drills import Inconclusive
+from common.verdict import Finding, Inconclusive, Verdict
 from tests.chaos.test_chaos_steps import OF_NODES, SCENARIOS, create_passing_result, find_step_function
 
 LATE = Finding(Verdict.REFUTED, "it was back too late")

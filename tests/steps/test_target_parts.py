@@ -44,8 +44,7 @@ from provisioning.actions.site import (
 )
 from provisioning.actions.sql_node import Database, quote_schema, quote_sql
 from provisioning.actions.updates import pending_updates
-from provisioning.clients.access import redirects_to_login
-from provisioning.clients.public import PublicResponse
+from provisioning.clients.public import PublicResponse, redirects_to_login
 from provisioning.clients.ssh import Shell
 from provisioning.clients.wordpress import Post, WordPressClient, png
 from provisioning.edge.connector import render_token_file

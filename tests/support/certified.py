@@ -13,6 +13,8 @@ from certificate.verdict import Outcome
 from certificate.worst_loss import describe_lost_writes, describe_worst_loss
 from chaos.drills import DRILLS, Drill
 from chaos.evaluation import report
+from chaos.limits import build_time_limit
+from chaos.planning import select_targets
 from chaos.record.history import (
     FILE,
     DrillHeader,
@@ -24,7 +26,6 @@ from chaos.record.history import (
     StoredItem,
     WriteResult,
 )
-from chaos.runner import build_time_limit, select_targets
 from common.verdict import Finding, Gap, Verdict
 from tests.chaos.test_chaos_fault import ENVIRONMENT, choose_roles, compute_budgets
 from tests.sabotage.features import FEATURES

@@ -24,11 +24,11 @@ from chaos.planning import list_targets, select_targets
 from chaos.record.history import DrillHeader, FaultEvent, History, Phase, ProbeResult, StoredItem, WriteResult
 from chaos.runner import plan_drill
 from chaos.timers import Timers
-from common.verdict import Finding, NotTested, Verdict
+from common.verdict import Finding, Inconclusive, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.placement import place_machines
 from environments.roles import Role
-from steps.drills import DrillRunner, Inconclusive
+from steps.drills import DrillRunner
 from tests.chaos.test_chaos_steps import OF_NODES
 from tests.sabotage.features import FEATURES
 

@@ -27,10 +27,10 @@ from chaos.record.history import LINE, History, StoredItem
 from chaos.runner import plan_drill
 from chaos.timers import Timers
 from common.formats import FORMAT
-from common.verdict import Finding, NotTested, Verdict
+from common.verdict import Finding, Inconclusive, NotTested, Verdict
 from environments.roles import Role
 from existing.cluster.session import open_site
-from steps.drills import DrillRunner, Inconclusive
+from steps.drills import DrillRunner
 from steps.own_site import ROWS, list_site_scenarios
 from tests.sabotage.features import FEATURES
 from tests.support import existing_site

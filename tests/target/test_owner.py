@@ -21,7 +21,7 @@ from common.verdict import Verdict
 from environments.roles import Role
 from lab import provider
 from lab.paths import Paths
-from provisioning.backup.existing import CACHE
+from provisioning.backup.content import CACHE
 from provisioning.clients.proxmox import select_own_vms
 from provisioning.session import Session, open_session
 from tests.support.live_lab import ROOT, wait_until_healthy

@@ -18,8 +18,8 @@ from chaos.drills import DRILLS as CATALOGUE
 from chaos.faults.healer import HEAL_TIMEOUT_S
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import KINDS
+from chaos.planning import EXPIRES_AFTER_S
 from chaos.record.ledger import PREFIX, TABLE_PREFIX
-from chaos.runner import EXPIRES_AFTER_S
 from common.poll import NotYet, poll
 from provisioning.session import Session
 from tests.support.live_lab import ROOT, wait_until_healthy

@@ -1,1 +1,0 @@
-"""Released names that have moved to `diagnosis`."""

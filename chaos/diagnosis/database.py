@@ -1,3 +1,0 @@
-"""Released names that have moved to `diagnosis.database`."""
-
-from diagnosis.database import *  # noqa: F403

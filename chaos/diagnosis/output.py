@@ -1,3 +1,0 @@
-"""Released names that have moved to `diagnosis.output`."""
-
-from diagnosis.output import *  # noqa: F403

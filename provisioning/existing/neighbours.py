@@ -1,3 +1,0 @@
-"""Released names that have moved to `existing.cluster.neighbours`."""
-
-from existing.cluster.neighbours import *  # noqa: F403

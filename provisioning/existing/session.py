@@ -1,3 +1,0 @@
-"""Released names that have moved to `existing.cluster.session`."""
-
-from existing.cluster.session import *  # noqa: F403

@@ -1,3 +1,0 @@
-"""Released names that have moved to `existing.cluster.timing`."""
-
-from existing.cluster.timing import *  # noqa: F403

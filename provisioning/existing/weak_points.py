@@ -1,3 +1,0 @@
-"""Released names that have moved to `existing.cluster.weak_points`."""
-
-from existing.cluster.weak_points import *  # noqa: F403
