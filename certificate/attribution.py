@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from certificate.impact import READERS_AT
 from certificate.limits import AVAILABILITY
 from certificate.verdict import DURABILITY
+from results.impact import READERS_AT
 
 # Cached pages must be served whatever fails behind a cache. These promises are about them or their machines.
 ABOUT_CACHES = frozenset({AVAILABILITY, "P9", "P12", "M1"})

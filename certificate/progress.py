@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from clients.local_state import State
 from common.estimate import Durations, WorkEstimate
 from common.statusline import LINE, Status, format_duration
 from environments.load import EnvironmentInvalid, find_environment, load_environment
-from provisioning.target.state import State
 
 
 class RunProgress:

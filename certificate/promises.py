@@ -10,7 +10,7 @@ from pytest_bdd.parser import ScenarioTemplate
 
 from environments.model import Environment
 
-OWN_SITE = "own_site"  # the key of a promise's text for a site that haproof did not build
+EXISTING_SITE = "existing_site"  # the key of a promise's text for a site that haproof did not build
 PAGE_CACHE_FEATURE, NAS_FEATURE = "page_cache.feature", "nas.feature"
 
 
@@ -47,7 +47,7 @@ class Scenario:
 def read(path: Path) -> tuple[Promise, ...]:
     """The promises in `path`, in its order; raises OSError or ValueError."""
     rows = tomllib.loads(path.read_text())["promise"]
-    return tuple(Promise.model_validate({key: row[key] for key in row if key != OWN_SITE}) for row in rows)
+    return tuple(Promise.model_validate({key: row[key] for key in row if key != EXISTING_SITE}) for row in rows)
 
 
 def get_tags(template: ScenarioTemplate) -> frozenset[str]:

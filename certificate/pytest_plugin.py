@@ -14,7 +14,6 @@ from certificate.history.setup import read_public_files, read_public_settings
 from certificate.outlook import Outlook
 from certificate.output import attestation
 from certificate.output.evidence import OUT, Evidence, make_private
-from certificate.output.redaction import Redactor
 from certificate.record import FILE, Record, ScenarioRecord, Software, with_verdicts
 from certificate.run.scenarios import EVIDENCE as EVIDENCE
 from certificate.run.scenarios import OWN_SCENARIO as OWN_SCENARIO
@@ -36,6 +35,7 @@ from common.verdict import NotTested
 from environments.load import EnvironmentInvalid, find_environment
 from environments.text import FileUnreadable
 from existing.cluster.session import AnySession
+from results.redaction import Redactor
 
 EXIT_INCONCLUSIVE = 6  # pytest itself uses 0 to 5
 COMPLETE = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED)  # all tests ran, or -x stopped the run

@@ -8,7 +8,6 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
-from certificate.names import name_figure
 from certificate.promises import Promise
 from certificate.verdict import (
     CURRENT_RULES,
@@ -25,6 +24,7 @@ from certificate.verdict import (
 from common.errors import CommandError
 from common.formats import Versioned
 from common.verdict import Finding, Gap, Verdict
+from results.names import name_figure
 
 FILE = "certificate.json"
 # In the reasons of `chaos.evaluation.doubt`.

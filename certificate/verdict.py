@@ -6,8 +6,8 @@ from enum import IntEnum, StrEnum
 from typing import Protocol
 
 from certificate.promises import Promise
+from common.errors import read_response_body
 from common.verdict import FailureSeen, Finding, Gap, Inconclusive, NotTested, Verdict
-from provisioning.action import read_response_body
 
 DRILL, POWER_CUT, CORE = "drill", "power_cut", "core"  # tags of scenarios
 OWN_DRILL = "own_drill"  # the tag of a drill that the owner wrote; it is evidence for no promise

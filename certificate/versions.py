@@ -11,13 +11,13 @@ from typing import Any
 from kubernetes.client.exceptions import ApiException
 
 from certificate.record import Software
+from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE
+from clients.pods import execute
+from common.errors import ActionFailed
 from common.version import read_installed_commit, read_release
+from environments.layout import NAMESPACE, SELECTOR
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
-from provisioning.actions.site import NAMESPACE, SELECTOR
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE
-from provisioning.clients.pods import execute
 from provisioning.session import Session
 
 LIBRARIES = ("pytest", "pytest-bdd", "pytest-testinfra", "proxmoxer", "kubernetes", "PyMySQL", "requests", "cloudflare")

@@ -5,13 +5,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from certificate.impact import VisitorLoss, format_seconds
 from certificate.limits import describe_irreplaceable, list_irreplaceable
-from certificate.output.page import VERDICT
 from certificate.record import ScenarioRecord
-from certificate.writes import Drill, summarize_writes
 from environments.model import Environment
 from environments.placement import select_managed
+from results.impact import VisitorLoss, format_seconds
+from results.names import VERDICT
+from results.writes import Drill, summarize_writes
 
 
 class SingleLoss(NamedTuple):

@@ -11,16 +11,17 @@ from certificate.history.archive import Archive
 from certificate.history.figures import collect_drill_figures
 from certificate.history.setup import Setup
 from certificate.output.evidence import make_private
-from certificate.output.redaction import Redactor
 from certificate.record import SlowerFigure
 from certificate.versions import LIBRARIES, UNKNOWN, list_components
-from chaos.evaluation.report import PAGE, PICTURE, VERDICT
+from chaos.evaluation.report import PAGE, PICTURE
 from common import background
 from common.digests import list_digests
 from common.verdict import Verdict
 from environments.load import EnvironmentInvalid, find_environment
 from environments.text import FileUnreadable
 from existing.cluster.session import AnySession, SiteSession
+from results.names import VERDICT
+from results.redaction import Redactor
 
 VERSIONS_TIMEOUT_S = 20.0
 SLOWER = "slower.txt"  # in the drill's folder, with a line for each figure

@@ -1,13 +1,25 @@
-"""Budgets: how long each service may fail in a drill. `chaos.timers` has the times that they consist of."""
+"""Budgets: how long each service may fail in a drill. `results.timers` has the times that they consist of."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S
-from chaos.faults.selection import RoleSnapshot
-from chaos.services import ADDRESSES, API, DATA, EDITORS, FILES, ORIGIN, PAGES, PUBLIC_LONG_TIMEOUT, READER_OF, VISITORS
-from chaos.timers import (
+from environments.model import Machine
+from environments.roles import Role
+from health.roles import RoleSnapshot
+from results.services import (
+    ADDRESSES,
+    API,
+    DATA,
+    EDITORS,
+    FILES,
+    ORIGIN,
+    PAGES,
+    PUBLIC_LONG_TIMEOUT,
+    READER_OF,
+    VISITORS,
+)
+from results.timers import (
     EDITOR_TIMEOUT_S,
     NO_OUTAGE,
     Budget,
@@ -38,8 +50,7 @@ from chaos.timers import (
     tunnel_client_lost,
     virtual_address_moved,
 )
-from environments.model import Machine
-from environments.roles import Role
+from results.tolerances import PAGE_RESPONSE_MAX_S
 
 # How long a SQL node takes to join the cluster, and the data nodes to read their log since the last checkpoint.
 SQL_NODE_JOIN_S, DATABASE_RECOVERY_S = 30.0, 60.0

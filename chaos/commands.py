@@ -19,7 +19,6 @@ from rich.table import Table
 from certificate.history.archive import Archive
 from certificate.history.setup import Setup
 from certificate.output.evidence import Evidence, make_private
-from certificate.output.redaction import Redactor
 from certificate.verdict import select_deciding_finding
 from chaos import baseline
 from chaos.attempts import run_attempts
@@ -35,7 +34,6 @@ from chaos.existing.drills import (
 )
 from chaos.existing.report import format_machine_table
 from chaos.existing.runner import choose_run
-from chaos.existing.state import SiteState as ExistingSite
 from chaos.faults.heal import heal_target
 from chaos.faults.healer import start_healer
 from chaos.faults.kinds import KINDS, get_kind
@@ -47,18 +45,20 @@ from chaos.planning import DrillNotStarted, describe_plan
 from chaos.record.history import History
 from chaos.runner import DrillRun, build_command, plan_drill
 from chaos.schedule import create_drill, create_schedule, reduce_schedule
-from chaos.state import UNREACHABLE_ERRORS, TargetState
+from clients.local_state import EnvironmentLocked
 from common.errors import expecting
 from common.estimate import Durations, WorkEstimate
 from common.formats import FORMAT
 from common.statusline import LINE
 from common.verdict import Finding, NotTested, Verdict
-from environments.load import find_environment, is_own_site, read_settings
+from environments.load import find_environment, is_existing_site, read_settings
 from environments.permission import explain_denial
 from existing.advice.text import wrap
 from existing.cluster.session import AnySession, SiteSession, open_site
+from health.built import UNREACHABLE_ERRORS, TargetState
+from health.existing import SiteState as SiteFolder
 from provisioning.session import Session, open_session
-from provisioning.target.state import EnvironmentLocked
+from results.redaction import Redactor
 
 # Like those of grep: 0 passed, 1 failed, 2 an error; an inconclusive drill has a code of its own.
 EXIT = {Verdict.PROVEN: 0, Verdict.REFUTED: 1, Verdict.INCONCLUSIVE: 3, Verdict.NOT_TESTED: 3}
@@ -85,7 +85,7 @@ def _load_drills(env: str) -> Mapping[str, Drill]:
     """The built-in drills and the owner's, by name; exits if a file has an error."""
     with _report_errors():
         built_in = DRILLS
-        if is_own_site(env):
+        if is_existing_site(env):
             groups = create_drill_groups(open_site(env))
             built_in = {drill.name: drill for group in groups.values() for drill in group.values()}
         return {**built_in, **{own.drill.name: own.drill for own in load_own_drills(env)}}
@@ -123,7 +123,7 @@ def run(
     names, first_seed = list(dict.fromkeys([name, *more])), _choose_seed(seed)
     series = [(one, first_seed + number) for number in range(runs) for one in names]
     doing = f"the drill{'s' * (len(names) > 1)} {', '.join(names)}"
-    if is_own_site(env):
+    if is_existing_site(env):
         raise typer.Exit(_run_on_site(series, doing, chaos, env, out, verbose=verbose, dry_run=dry_run))
     drills = {**(DRILLS if {*names} <= {*DRILLS, *MAINTENANCE} else _load_drills(env)), **MAINTENANCE}
     for unknown in (one for one in names if one not in drills):
@@ -190,7 +190,7 @@ def _run_on_site(
         def run_one(drill: Drill, seed: int) -> tuple[Finding, Path | None]:
             command = build_command("run", drill.name, env=env, chaos=chaos, seed=seed)
             if dry_run:
-                faults = plan_fault(session, drill, ExistingSite(session).roles(), seed)
+                faults = plan_fault(session, drill, SiteFolder(session).roles(), seed)
                 plan = [wrap(line, "", "  ") for line in describe_fault(session, faults)]
                 typer.echo("\n".join([*plan, f"Nothing was changed. To run it: {command}"]))
                 session.drilled.update(machine.name for machine in faults[0].machines)

@@ -35,14 +35,14 @@ from chaos.budgets import (
     worker_disk_full_budgets,
 )
 from chaos.faults.selection import HOST
-from chaos.services import (
+from results.services import (
     API,
     DATA,
     PAGES,
     VISITORS,
     WRITES,
 )
-from chaos.timers import Budget, data_node_killed, data_node_unreachable, outage_until_restart, service_restart
+from results.timers import Budget, data_node_killed, data_node_unreachable, outage_until_restart, service_restart
 
 # By default, NDB saves so often what it has confirmed from memory (its manual, TimeBetweenGlobalCheckpoints).
 CHECKPOINT_S = 2.0

@@ -4,15 +4,15 @@ import math
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from certificate.impact import ADDRESS_AND_PAGES
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, Drill
 from chaos.faults.selection import suggest_names
 from chaos.planning import DrillNotStarted
 from chaos.record.history import TimeLimit
-from chaos.services import PUBLIC
-from chaos.timers import Budget
 from environments.target import Target
+from results.impact import ADDRESS_AND_PAGES
+from results.services import PUBLIC
+from results.timers import Budget
 
 PAGES_AT: Mapping[str, str] = dict(ADDRESS_AND_PAGES.values())
 

@@ -10,13 +10,11 @@ from dataclasses import dataclass, field, replace
 
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.kinds import FaultKind, FaultTarget
-from chaos.faults.selection import RoleSnapshot
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record.history import EventWriter
 from chaos.runner import DrillRun, TargetFailed, record_fault
-from chaos.services import DATA, VISITORS, WRITES
-from chaos.timers import NO_OUTAGE, Timers
 from environments.model import Machine
+from health.roles import RoleSnapshot
 from provisioning.action import Action, BuildFailed, Interruption
 from provisioning.actions.rolling import RESTART, UNWATCHED, Watch, restart_order
 from provisioning.actions.system_updates import MachinesUpdated
@@ -25,6 +23,8 @@ from provisioning.bringup import create_actions
 from provisioning.build import run_actions
 from provisioning.consent import PlanCollector
 from provisioning.session import Session
+from results.services import DATA, VISITORS, WRITES
+from results.timers import NO_OUTAGE, Timers
 
 SHUTDOWN_S = 30.0  # the fault that limits are computed for; a control-plane node can take 90 s to stop
 UPGRADE = Drill(

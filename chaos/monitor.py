@@ -9,18 +9,18 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 
-from certificate.names import name_service
-from chaos.part_state import PartState
 from chaos.progress import DowntimeTracker
 from chaos.record.history import MACHINES, EventWriter, StateChange
 from chaos.record.pressure import build_commands, record_pressure
 from chaos.record.recorder import RecorderProcess
 from chaos.record.silence import ask_machines
 from chaos.record.tail import Tail
-from chaos.services import VISITORS
-from chaos.state import UNREACHABLE_ERRORS, StateReader, require_healthy
 from common import background
 from environments.model import Machine
+from health.built import UNREACHABLE_ERRORS, StateReader, require_healthy
+from health.part_state import PartState
+from results.names import name_service
+from results.services import VISITORS
 
 CHECK_INTERVAL_S, ROLES_CHECK_INTERVAL_S = 2.0, 5.0  # more frequent checks would load the target themselves
 VISITORS_CHECK_INTERVAL_S = 0.5

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from chaos.state import UNREACHABLE_ERRORS
+from clients.kubernetes import Cluster
+from health.built import UNREACHABLE_ERRORS
 from provisioning.actions.site import SiteRunning
-from provisioning.clients.kubernetes import Cluster
 
 MOVE_TIMEOUT_S = 180
 

@@ -6,21 +6,22 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain, cycle, islice
 
-from certificate.impact import MOMENTARY
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.journal import PendingHeal
 from chaos.faults.kinds import FaultKind, FaultTarget, get_kind
-from chaos.faults.selection import HOST, RoleSnapshot, TargetUnavailable, select_machines
-from chaos.services import VISITORS
-from chaos.timers import Timers
+from chaos.faults.selection import HOST, TargetUnavailable, select_machines
 from common.errors import CommandError
 from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.placement import place_machines, select_arbitrators
 from environments.roles import Role
 from environments.target import Target
+from health.roles import RoleSnapshot
 from provisioning.session import Session
+from results.impact import MOMENTARY
+from results.services import VISITORS
+from results.timers import Timers
 
 # Seconds after the planned end of a fault injected over SSH: if it is still there, a timer on the machine undoes it.
 EXPIRES_AFTER_S = 60.0

@@ -5,10 +5,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from certificate.names import get_service_order, name_service
 from chaos.record.history import FILE, Event, Phase, ProbeResult
 from chaos.record.tail import Tail
 from common.statusline import Status
+from results.names import get_service_order, name_service
 
 RECENT_S = 3.0  # how long a probe counts as current
 

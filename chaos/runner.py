@@ -15,8 +15,6 @@ from typing import Generic, Protocol, TypeVar
 
 from kubernetes.client.exceptions import ApiException
 
-from certificate.names import WATCHED, name_service
-from certificate.tolerances import STEADY_S
 from chaos.backups import explain_running_backup
 from chaos.budgets import BudgetContext
 from chaos.drills import Drill
@@ -29,14 +27,12 @@ from chaos.evaluation.recovery import compute_slow_s, list_unrecovered
 from chaos.faults.journal import HealFailed, Journal
 from chaos.faults.kinds import FilterFault
 from chaos.faults.marks import heal_marked, leave_mark, read_drains, read_marks
-from chaos.faults.selection import RoleSnapshot
 from chaos.limits import (
     compute_time_limits,
     outlast_takeovers,
     read_promised_limits,
 )
 from chaos.monitor import DrillStopped, SafetyMonitor, WallClock
-from chaos.part_state import NO_RESPONSE
 from chaos.placement import spread_replicas
 from chaos.planning import (
     REFUSED,
@@ -88,8 +84,7 @@ from chaos.record.services import (
 from chaos.record.shoppers import Shoppers
 from chaos.record.tail import Tail
 from chaos.record.workload import WritePlan
-from chaos.state import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
-from chaos.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, TIMERS, Budget, Timers, after_host_boot, full_recovery
+from clients.kubernetes import REQUEST_TIMEOUT_S
 from common.command import spell
 from common.exits import note_start
 from common.interrupts import noticing_interrupts
@@ -99,9 +94,14 @@ from common.verdict import NotTested, Verdict
 from environments.model import Machine
 from environments.roles import Role
 from existing.cluster.session import AnySession
+from health.built import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
+from health.part_state import NO_RESPONSE
+from health.roles import RoleSnapshot
 from provisioning.actions.site import create_private_route
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.session import Session
+from results.names import WATCHED, name_service
+from results.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, TIMERS, Budget, Timers, after_host_boot, full_recovery
+from results.tolerances import STEADY_S
 
 STEADY_TIMEOUT_S = 180.0
 STEADY_CHECK_INTERVAL_S = 0.5

@@ -7,9 +7,10 @@ from dataclasses import replace
 from chaos.budgets import DATABASE_RECOVERY_S, SQL_NODE_JOIN_S, BudgetContext
 from chaos.drills import Drill, FaultStep
 from chaos.faults.kinds import KINDS
-from chaos.faults.selection import NoSuchTarget, RoleSnapshot, select_machines
-from chaos.services import DATA, VISITORS
-from chaos.timers import Budget, machine_restart, node_start_times
+from chaos.faults.selection import NoSuchTarget, select_machines
+from health.roles import RoleSnapshot
+from results.services import DATA, VISITORS
+from results.timers import Budget, machine_restart, node_start_times
 
 HOLD_MIN_S, HOLD_MAX_S = 5.0, 30.0
 TRIES = 100  # random faults that are tried until the schedule is full

@@ -38,3 +38,37 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, OSError) and error.filename is not None:
         return f"{error.filename}: {error.strerror}"
     return str(error).strip() or type(error).__name__
+
+
+class ActionFailed(CommandError):
+    """An action failed; the message has the machine, the command and its last output."""
+
+    def __init__(self, reason: str, *, machine: str = "", command: str = "", output: str = "") -> None:
+        self.reason = reason
+        self.machine = machine
+        self.command = command
+        self.output = output
+        super().__init__(reason)
+
+    def __str__(self) -> str:
+        lines = [self.reason]
+        if self.machine:
+            lines.append(f"machine: {self.machine}")
+        if self.command:
+            lines.append(f"command: {self.command}")
+        if self.output.strip():
+            lines.append("last output:\n" + "\n".join(self.output.strip().splitlines()[-20:]))
+        return "\n  ".join(lines)
+
+
+def read_response_body(error: BaseException) -> str:
+    """The response body of a kubernetes ApiException, as text; empty for other errors."""
+    body = getattr(error, "body", None) or ""
+    return body.decode(errors="replace") if isinstance(body, bytes) else str(body)
+
+
+def explain_request_error(error: BaseException) -> str:
+    """The first cause of a failed request, such as “Connection refused”, without the errors that wrap it."""
+    while cause := error.__cause__ or error.__context__:
+        error = cause
+    return getattr(error, "strerror", None) or str(error)

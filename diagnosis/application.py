@@ -3,12 +3,12 @@
 import re
 from posixpath import basename
 
-from chaos.part_state import to_state
 from common.quotes import select_errors, shorten
 from diagnosis.cause import Cause
 from diagnosis.replicas import ROOT, Replica, Stage
 from environments.model import Environment
 from environments.roles import Role
+from health.part_state import to_state
 from provisioning.nas.jobs import RUN_ON_FILES
 from provisioning.nodes.job import SITE_OWNER
 from provisioning.target import manual

@@ -8,22 +8,22 @@ from functools import cached_property, partial
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from certificate.names import name_role
 from chaos.faults.journal import PendingHeal
-from chaos.part_state import HEALTHY_STATE, Kind, PartState, to_state
-from chaos.state import CACHES, METALLB, NAS
+from clients.local_state import LockHolder
+from clients.proxmox import OFFLINE
+from clients.public_name import MISSING_REMEMBERED_MIN
 from common.command import spell
 from environments.model import Environment, Machine
 from environments.placement import list_needed_roles, select_managed
 from environments.roles import Role
+from health.built import CACHES, METALLB, NAS
+from health.part_state import HEALTHY_STATE, Kind, PartState, to_state
 from provisioning.actions.ndb import DATA_DIRECTORY, UNITS
 from provisioning.actions.site import RECOVERY
-from provisioning.clients.disks import STALL_S, Stall
-from provisioning.clients.proxmox import OFFLINE
-from provisioning.clients.public_name import MISSING_REMEMBERED_MIN
+from provisioning.disks import STALL_S, Stall
 from provisioning.edge.connector import UNIT as CLOUDFLARED
 from provisioning.target import manual
-from provisioning.target.state import LockHolder
+from results.names import name_role
 
 API_SERVER, ETCD = "kube-apiserver", "etcd"  # kubelet runs them, not systemd
 CLUSTER_PARTS = ("nodes", "add-ons", "restarts", "endpoints", "replicas")

@@ -13,13 +13,15 @@ from typing import Any, NamedTuple
 
 import requests
 
-from certificate.output.redaction import Redactor
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.marks import read_marks
-from chaos.front_page import VISIT_TIMEOUT_S
-from chaos.part_state import HEALTHY_STATE, UNFINISHED, PartState, to_state
-from chaos.state import TargetState, list_moving_addresses, list_parts, run_check
+from clients.cloudflare import PROTECTED, Account
+from clients.local_state import LockHolder
+from clients.proxmox import HypervisorError
+from clients.public import PublicHost, redirects_to_login
+from clients.ssh import HostKeyChanged, Unreachable
 from common import background
+from common.errors import ActionFailed
 from common.quotes import select_errors
 from common.timeouts import is_timeout
 from diagnosis.cause import (
@@ -37,18 +39,16 @@ from diagnosis.cause import (
 from diagnosis.trace import Tracer
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
+from health.built import TargetState, list_moving_addresses, list_parts, run_check
+from health.front_page import VISIT_TIMEOUT_S
+from health.part_state import HEALTHY_STATE, UNFINISHED, PartState, to_state
 from provisioning.actions.ndb import DATA_DIRECTORY
-from provisioning.clients.cloudflare import PROTECTED, Account
-from provisioning.clients.disks import build_disk_script, build_stall_script, parse_disks, parse_stall
-from provisioning.clients.proxmox import HypervisorError
-from provisioning.clients.public import PublicHost, redirects_to_login
-from provisioning.clients.ssh import HostKeyChanged, Unreachable
+from provisioning.disks import build_disk_script, build_stall_script, parse_disks, parse_stall
 from provisioning.edge.publish import TunnelDeclared
 from provisioning.page_cache.layout import UNIT as CACHE_UNIT
 from provisioning.session import Session
 from provisioning.target.lock import read_holder
-from provisioning.target.state import LockHolder
+from results.redaction import Redactor
 
 ANSWER_S = 58.0  # from the start of the process to the answer, at most
 CHECKS_MIN_S = 40.0  # even if Python took long to start

@@ -7,15 +7,15 @@ from typing import NoReturn
 import typer
 from rich.console import Console
 
-from chaos.state import UNREACHABLE_ERRORS
 from common.exits import exit_at_once
 from common.provider_interface import ProviderDown, ProviderError
 from diagnosis.cause import Conclusion, SiteState
 from diagnosis.checks import ANSWER_S, CHECKS_MIN_S, diagnose, get_process_age_s
 from diagnosis.glance import describe_visit, say
 from diagnosis.output import format_json, parts, show
-from environments.load import EnvironmentInvalid, is_own_site
+from environments.load import EnvironmentInvalid, is_existing_site
 from existing.cluster.session import SiteSession, open_site
+from health.built import UNREACHABLE_ERRORS
 from provisioning.session import Session, open_session
 
 DISCOVERY_TIMEOUT_S = 10.0  # of each request
@@ -25,7 +25,7 @@ def print_status(env: str, *, as_json: bool) -> NoReturn:
     """Print the answer, and end the process with its exit code."""
     logging.getLogger().addHandler(logging.NullHandler())  # libraries report each retry to the terminal otherwise
     try:
-        session = _open_site(env) if is_own_site(env) else open_session(env, start=False)
+        session = _open_site(env) if is_existing_site(env) else open_session(env, start=False)
     except ProviderDown as error:
         down = Conclusion(SiteState.DOWN, f"The site is down: {error.what}.", (error.command,))
         sys.stdout.write(format_json(down, {}) if as_json else f"{down.sentence}\n\n    {error.command}\n")
@@ -54,15 +54,15 @@ def _open_site(env: str) -> SiteSession:
 
 
 def _print_site(session: SiteSession, env: str, *, as_json: bool) -> Conclusion:
-    from chaos.existing import state  # noqa: PLC0415 - it loads pytest and the drills
-    from diagnosis import own_site  # noqa: PLC0415
+    from diagnosis import existing_site  # noqa: PLC0415
     from existing.advice.text import wrap  # noqa: PLC0415
+    from health import existing as state  # noqa: PLC0415 - it loads pytest and the drills
 
     if not as_json:
         say(wrap(f"Cluster: {session.facts.origin}", "", "  "))
         say(describe_visit(state.SiteState(session).front_page))
-    answer, states = own_site.diagnose_site(session, env, _get_time_left_s())
-    sys.stdout.write((format_json if as_json else own_site.format_status)(answer, states))
+    answer, states = existing_site.diagnose_site(session, env, _get_time_left_s())
+    sys.stdout.write((format_json if as_json else existing_site.format_status)(answer, states))
     return answer
 
 

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field, replace
 
 from pymysql.constants import ER
 
+from clients.mysql_settings import QUERY, READ_CONFIGURED, ChangedSetting, list_changed
 from common.quotes import group_by_kind, select_errors, shorten
 from diagnosis.cause import Cause
 from diagnosis.replicas import Probe
 from environments.model import Environment, Machine
 from provisioning.actions.site import RECOVERY
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database, quote_sql
-from provisioning.clients.mysql_settings import QUERY, READ_CONFIGURED, ChangedSetting, list_changed
 from provisioning.target import manual
 
 READ_ONLY_MODE, ACCOUNT_LOCKED = 1836, 3118  # errors that PyMySQL has no name for

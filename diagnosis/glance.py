@@ -9,14 +9,14 @@ from functools import partial
 from http.client import HTTPException
 from textwrap import fill
 
-from chaos.front_page import VISIT_TIMEOUT_S, check_public_host, check_site
-from chaos.page_cache import connect_to_wordpress, get_from_wordpress
-from chaos.part_state import HEALTHY_STATE
+from clients.public import PublicHost
 from common import background
 from common.provider_interface import ProviderError, import_provider
-from environments.load import EnvironmentInvalid, find_environment, is_own_site, load_environment
+from environments.load import EnvironmentInvalid, find_environment, is_existing_site, load_environment
 from environments.model import Environment
-from provisioning.clients.public import PublicHost
+from health.front_page import VISIT_TIMEOUT_S, check_public_host, check_site
+from health.page_cache import connect_to_wordpress, get_from_wordpress
+from health.part_state import HEALTHY_STATE
 
 WAIT_S, WIDTH = 3.0, 80
 
@@ -30,7 +30,7 @@ def say(line: str) -> None:
 def glance_at(env: str) -> None:
     """Say what visitors of a target that haproof has built get. The checks that follow report a wrong file."""
     with suppress(EnvironmentInvalid, ProviderError):
-        if is_own_site(env):
+        if is_existing_site(env):
             return
         environment = load_environment(find_environment(env))
         if environment.hypervisor.provider:

@@ -8,10 +8,10 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from chaos.part_state import HEALTHY_STATE
 from common.formats import FORMAT
 from diagnosis.cause import Checks, Conclusion, SiteState
 from environments.model import Environment
+from health.part_state import HEALTHY_STATE
 
 COLOURS = {SiteState.HEALTHY: "green", SiteState.REDUCED: "yellow", SiteState.DOWN: "red", SiteState.UNKNOWN: "red"}
 

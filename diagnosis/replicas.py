@@ -9,12 +9,12 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from chaos.part_state import Kind, PartState
+from clients.wordpress import summarize_page
 from common.page import explain_incomplete_page
 from common.quotes import group_by_kind
+from environments.layout import LABELS, NAMESPACE
 from environments.model import Environment, Machine
-from provisioning.actions.site import LABELS, NAMESPACE
-from provisioning.clients.wordpress import summarize_page
+from health.part_state import Kind, PartState
 from provisioning.php import read_code
 from provisioning.session import Session
 

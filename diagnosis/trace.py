@@ -9,9 +9,7 @@ from functools import cached_property, partial
 from itertools import chain
 from typing import TypeVar
 
-from chaos.page_cache import connect_to_service
-from chaos.part_state import HEALTHY_STATE, TIMED_OUT, PartState, to_state
-from chaos.state import FEW_ARP_ROUNDS, MALFORMED_ERRORS, UNREACHABLE_ERRORS, TargetState, list_items
+from clients.arp import ROUNDS, find_owners
 from common import background
 from common.quotes import select_errors, shorten
 from diagnosis.application import explain_code, explain_files
@@ -19,10 +17,13 @@ from diagnosis.cause import Cause, Trace, spell_build
 from diagnosis.database import DatabaseError, Server, read_server
 from diagnosis.network import explain_network, read_node
 from diagnosis.replicas import Replica, Stage, read_replicas
+from environments.layout import NAME, NAMESPACE, PROBE_PATH
 from environments.roles import Role
+from health.built import FEW_ARP_ROUNDS, MALFORMED_ERRORS, UNREACHABLE_ERRORS, TargetState, list_items
+from health.page_cache import connect_to_service
+from health.part_state import HEALTHY_STATE, TIMED_OUT, PartState, to_state
 from provisioning.actions.addons import SYSTEM_NAMESPACES, PoolDeclared
-from provisioning.actions.site import NAME, NAMESPACE, PROBE_PATH, SiteDeclared
-from provisioning.clients.arp import ROUNDS, find_owners
+from provisioning.actions.site import SiteDeclared
 
 Value = TypeVar("Value")
 # Of the whole time: a request that hangs must leave time to ask the layer behind it.

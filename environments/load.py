@@ -31,7 +31,7 @@ from environments.model import (
 )
 from environments.patterns import describe_pattern
 from environments.private import list_inline_secrets
-from environments.site import KEY, NEVER_BUILT, OwnSite
+from environments.site import KEY, NEVER_BUILT, ExistingSite
 from environments.text import FileUnreadable, read_toml
 from environments.validation import InvalidSetting
 
@@ -211,7 +211,7 @@ def require_files(environment: Environment, path: Path) -> None:
         raise EnvironmentInvalid(path, errors)
 
 
-def is_own_site(name_or_file: str) -> bool:
+def is_existing_site(name_or_file: str) -> bool:
     """Whether the file describes a site that exists already; False if it cannot be read."""
     try:
         return KEY in read_settings(find_environment(name_or_file))
@@ -219,21 +219,21 @@ def is_own_site(name_or_file: str) -> bool:
         return False
 
 
-def load_site(path: Path) -> OwnSite:
+def load_site(path: Path) -> ExistingSite:
     """Read the file of a site that exists already, but none of its secrets; raises EnvironmentInvalid."""
     try:
-        return OwnSite.model_validate(read_settings(path))
+        return ExistingSite.model_validate(read_settings(path))
     except ValidationError as error:
         raise EnvironmentInvalid(path, _convert_errors(error)) from None
 
 
-def load_without_secrets(path: Path) -> Environment | OwnSite:
+def load_without_secrets(path: Path) -> Environment | ExistingSite:
     """Either kind of file, also if a secret or a certificate is missing; raises EnvironmentInvalid."""
     settings = read_settings(path)
     return load_site(path) if KEY in settings else validate_settings(settings, path)
 
 
-def require_site_files(site: OwnSite, path: Path) -> None:
+def require_site_files(site: ExistingSite, path: Path) -> None:
     """Raise EnvironmentInvalid unless every secret and certificate that `site` refers to can be used."""
     errors = list(validation.check_secrets(site))
     for key, file in (("site.ca", site.site.ca), ("hypervisor.ca", site.hypervisor.ca if site.hypervisor else None)):

@@ -9,7 +9,7 @@ from typing import Any
 
 from environments.load import find_environment
 from environments.model import Environment
-from environments.site import OwnSite
+from environments.site import ExistingSite
 
 SCHEMA = Path(__file__).with_name("environment.schema.json")
 PAGE = Path(__file__).parent.parent / "docs/environment.md"
@@ -47,8 +47,8 @@ Examples are from `seed.toml`, or from `lab.toml` where that has no such key. In
 SITE_INTRODUCTION = """\
 # The file of an existing site
 
-The key `kubeconfig` makes a file that of an [existing site](../start/own-site.md); that page has examples. Relative
-paths start at the current folder. Secrets and limits are those of [other files](../environment.md).
+The key `kubeconfig` makes a file that of an [existing site](../start/existing-site.md); that page has examples.
+Relative paths start at the current folder. Secrets and limits are those of [other files](../environment.md).
 
 In a clone, `python -m environments.reference` writes this page from `environments/site.py`.
 """
@@ -64,7 +64,7 @@ def schema() -> dict[str, Any]:
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", **root, **condition}
 
 
-def _complete_schema(model: type[Environment | OwnSite] = Environment) -> dict[str, Any]:
+def _complete_schema(model: type[Environment | ExistingSite] = Environment) -> dict[str, Any]:
     """The schema of a file that extends none."""
     root = model.model_json_schema()
     for name, text in TEXTS.items():
@@ -92,7 +92,7 @@ def page() -> str:
 
 def render_site_page() -> str:
     """The same for the file of an existing site, without examples."""
-    return _render(SITE_INTRODUCTION, _complete_schema(OwnSite) | {"description": "The site and its cluster."}, [])
+    return _render(SITE_INTRODUCTION, _complete_schema(ExistingSite) | {"description": "The site and its cluster."}, [])
 
 
 def _render(introduction: str, root: Mapping[str, Any], files: Sequence[Mapping[str, Any]]) -> str:

@@ -147,7 +147,7 @@ class SiteMachine(Machine):
         return hash(self.name)
 
 
-class OwnSite(Section):
+class ExistingSite(Section):
     """A site that haproof did not build. Its `machines` are empty until they are discovered."""
 
     format: Annotated[int, Field(ge=1, description="version of the file's format")] = FORMAT

@@ -20,7 +20,7 @@ class Hosts(Protocol):
 
 
 class Target(Protocol):
-    """An `Environment` or an `OwnSite`. Code that serves both takes this type, so that mypy checks what it reads."""
+    """An `Environment` or an `ExistingSite`. For code that serves both, mypy checks what that code reads."""
 
     @property
     def name(self) -> str:

@@ -9,7 +9,6 @@ from pathlib import Path
 import typer
 from rich.console import Console
 
-from certificate.output.redaction import Redactor
 from chaos.affected import describe_affected_drills, list_affected_drills
 from chaos.own.feature import FeatureInvalid, list_feature_files
 from common.formats import FORMAT
@@ -18,6 +17,7 @@ from haproof.build_log import keep_log
 from haproof.location import TREE
 from provisioning.report import ProgressPrinter, create_prompt, print_build_result
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
+from results.redaction import Redactor
 
 FAILED, INTERRUPTED = 1, 130  # exit codes
 

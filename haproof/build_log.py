@@ -10,10 +10,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, TextIO, cast
 
-from certificate.output.redaction import Redactor
+from clients.local_state import base
 from environments.load import EnvironmentInvalid, find_environment, load_without_secrets
 from environments.target import Target
-from provisioning.target.state import base
+from results.redaction import Redactor
 
 COLOUR = re.compile(r"\x1b\[[\d;]*m")
 

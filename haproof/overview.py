@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 import typer
 
 from certificate.output.junit import Case, render_cases
-from certificate.prediction import OVERVIEW_FILE
+from clients.kubeconfig import ClusterReader, ClusterUnreadable
 from common.errors import CommandError
 from common.folders import abbreviate_home
 from common.text import escape_line, limit_list
@@ -25,7 +25,7 @@ from existing.advice.overview_record import record_overview
 from existing.advice.text import wrap
 from existing.cluster.machines import SiteUnclear
 from existing.cluster.session import DISCOVERY_TIMEOUT_S, MALFORMED, explain_malformed
-from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable
+from results.prediction import OVERVIEW_FILE
 
 FAILED, INCONCLUSIVE = 1, 6  # exit codes, as those of a check with a file
 SUITE = "haproof check"

@@ -16,24 +16,25 @@ import typer
 from rich.console import Console
 
 from certificate.output.evidence import OUT
-from certificate.output.redaction import Redactor
 from certificate.versions import list_components, read_software_version, read_version
 from common.errors import CommandError, naming_path
 from environments.load import find_environment, load_without_secrets, read_settings
 from environments.model import Environment, Machine
 from environments.private import hide_settings
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.cluster.session import open_site, recall_site
 from haproof.build_log import create_filter, find_log
 from haproof.location import TREE
 from nightly import runs
 from provisioning.report import ProgressPrinter
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
+from results.names import VERDICT
+from results.redaction import Redactor
 
 LIMIT_S = 30  # for each command on a machine
 PART_MAX = 200_000  # characters
 UNREADABLE = "why the target cannot be read"
-RESULTS = ("certificate.json", "verdict.json")
+RESULTS = ("certificate.json", VERDICT)
 ERRORS = """
     grep PRETTY_NAME /etc/os-release; uname -r; df -hl -x tmpfs -x overlay
     dpkg-query -W 'kube*' 'cri-tools' 'containerd*' 'mysql-cluster*' 'keepalived' 'varnish' 2> /dev/null | grep '\t.'
@@ -72,7 +73,7 @@ def _create_file(file: Path, text: str) -> None:
         raise
 
 
-def _collect(path: Path, environment: Environment | OwnSite) -> Iterator[tuple[str, str]]:
+def _collect(path: Path, environment: Environment | ExistingSite) -> Iterator[tuple[str, str]]:
     """The title and the text of each part."""
     yield "version of haproof", f"{read_software_version(TREE)}\n{platform.platform()}"
     # Not the file's own text: a comment may hold a password.
@@ -87,11 +88,13 @@ def _collect(path: Path, environment: Environment | OwnSite) -> Iterator[tuple[s
         logs = sorted(folder.glob("logs/*.txt"))
         yield f"last test run: logs in {folder}", "\n".join(f"--- {log.name}\n{_read(log)}" for log in logs)
     yield from (
-        _collect_site(path, environment) if isinstance(environment, OwnSite) else _collect_target(path, environment)
+        _collect_site(path, environment)
+        if isinstance(environment, ExistingSite)
+        else _collect_target(path, environment)
     )
 
 
-def _collect_site(path: Path, site: OwnSite) -> Iterator[tuple[str, str]]:
+def _collect_site(path: Path, site: ExistingSite) -> Iterator[tuple[str, str]]:
     """What its cluster shows now, or else what the last run has found."""
     try:
         facts = open_site(str(path), start=False).facts

@@ -11,7 +11,7 @@ import typer
 
 from common.formats import FORMAT
 from common.provider_interface import ProviderError, import_provider
-from environments.load import find_environment, is_own_site, load_environment
+from environments.load import find_environment, is_existing_site, load_environment
 from haproof.location import TREE
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ def _run(env: str, arguments: Sequence[str], *plugins: object, install: bool, ye
 def _prepare_provider(env: str, arguments: Sequence[str], *, install: bool, yes: bool) -> None:
     """Call its optional hooks. Raises EnvironmentInvalid, seconds before pytest would have loaded the steps."""
     path = find_environment(env)
-    if is_own_site(env):
+    if is_existing_site(env):
         return
     environment = load_environment(path)
     provider = _load_provider(environment.hypervisor.provider)

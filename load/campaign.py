@@ -17,16 +17,17 @@ from pydantic import ValidationError
 
 from chaos.faults.journal import HealFailed
 from chaos.record.ledger import PREFIX
-from chaos.state import UNREACHABLE_ERRORS
+from clients.kubernetes import UNAVAILABLE
 from common.errors import describe_error
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.text import escape_line
 from common.verdict import NotTested
-from environments.load import is_own_site
+from environments.load import is_existing_site
 from environments.model import Environment, Visit
 from environments.permission import explain_denial
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.cluster.session import AnySession, SiteSession, open_site
+from health.built import UNREACHABLE_ERRORS
 from load.access_log import AccessLog, read_access_log
 from load.brake import FAULT_PATIENCE_S, OVERLOAD_PATIENCE_S
 from load.capacity.result import NO_FAULT, CapacityResult
@@ -42,7 +43,7 @@ from load.results.objective import LoadSummary
 from load.results.record import INTERRUPTED, EventMark, Locustfile, RecordError, read_header
 from load.results.samples import sample_machines
 from load.run import (
-    OWN_SITE,
+    SITE_ADDRESSES,
     CoordinatorAddress,
     LoadIncomplete,
     LoadNotStarted,
@@ -58,7 +59,6 @@ from load.run import (
 from load.shop import check_shop, open_shop
 from load.workers.arrivals import Segment, Shape, build_segments, compute_arrivals, duration_s
 from load.workers.visit import find_assets
-from provisioning.clients.kubernetes import UNAVAILABLE
 from provisioning.session import EXPECTED_ERRORS as TARGET_ERRORS
 from provisioning.session import Session, open_session
 
@@ -111,7 +111,7 @@ class RunOptions:
         if self.visits or self.locustfile:
             raise LoadNotStarted("--access-log takes the place of --visits and --locustfile: give only one of them")
         environment, url = session.environment, resolve_target(session, self.to).url
-        if isinstance(environment, OwnSite) and self.to in OWN_SITE:
+        if isinstance(environment, ExistingSite) and self.to in SITE_ADDRESSES:
             url = f"{environment.site.base}/"  # site.probe may be in a folder
         host, folder = urlsplit(url).hostname or "", urlsplit(urljoin(url, ".")).path
         own_hosts = _list_own_hosts(environment) if _is_own_host(environment, host) else (host,)
@@ -153,7 +153,7 @@ class RunOptions:
         self._check_permission(session.environment, plan, effects)
         return not self.dry_run
 
-    def _check_permission(self, environment: Environment | OwnSite, plan: Plan, effects: Sequence[str]) -> None:
+    def _check_permission(self, environment: Environment | ExistingSite, plan: Plan, effects: Sequence[str]) -> None:
         host = plan.url.host or ""
         if _is_own_host(environment, host):
             if effects and (reason := explain_denial(environment, self.chaos)):
@@ -179,16 +179,16 @@ class RunOptions:
                 f"orders are placed only in a test shop: set wordpress.test_shop = true if {environment.name} is one, "
                 "and never for a real shop"
             )
-        if self.to not in OWN_SITE:
+        if self.to not in SITE_ADDRESSES:
             raise LoadNotStarted("orders are placed only in the environment's own shop: use --to vip or --to public")
 
     def plan(self, session: AnySession, segments: Sequence[Segment], seed: int | None) -> Plan:
         """The plan of a run; raises LoadNotStarted if the options do not fit together."""
         environment = session.environment
         target, settings = resolve_target(session, self.to), environment.load
-        built = environment if not isinstance(environment, OwnSite) else None
-        is_wordpress = not (isinstance(environment, OwnSite) and environment.site.probe)
-        weights = dict(settings.weights) if self.to in OWN_SITE and is_wordpress else {Visit.PAGE: 1.0}
+        built = environment if not isinstance(environment, ExistingSite) else None
+        is_wordpress = not (isinstance(environment, ExistingSite) and environment.site.probe)
+        weights = dict(settings.weights) if self.to in SITE_ADDRESSES and is_wordpress else {Visit.PAGE: 1.0}
         log, locustfile = self.log, self._inspected
         if log or locustfile:
             weights = {}
@@ -203,7 +203,7 @@ class RunOptions:
             if built and weights.get(Visit.ORDER):
                 self._require_test_shop(built)
             log_in = any(weights.get(visit) for visit in LOGGED_IN)
-            if log_in and self.to not in OWN_SITE:
+            if log_in and self.to not in SITE_ADDRESSES:
                 raise LoadNotStarted(
                     f"{', '.join(sorted(LOGGED_IN))} need the administrator's password, which is sent to the"
                     " environment's own site only: use --to vip or --to public"
@@ -241,7 +241,7 @@ class RunOptions:
 
 def _open_target(options: RunOptions) -> AnySession:
     """Either kind of target. A permission holds only for the cluster that was recorded."""
-    if is_own_site(options.env):
+    if is_existing_site(options.env):
         return open_site(options.env, start=not options.dry_run, only_recorded=bool(options.chaos))
     return open_session(options.env, start=not options.dry_run)
 
@@ -261,14 +261,14 @@ def _require_ceiling(session: AnySession) -> None:
         )
 
 
-def _list_own_hosts(environment: Environment | OwnSite) -> tuple[str, ...]:
-    if isinstance(environment, OwnSite):
+def _list_own_hosts(environment: Environment | ExistingSite) -> tuple[str, ...]:
+    if isinstance(environment, ExistingSite):
         return (environment.site.url.host or "",)
     edge = environment.edge
     return (str(environment.wordpress.vip), *((edge.public_host, *edge.former_hosts) if edge else ()))
 
 
-def _is_own_host(environment: Environment | OwnSite, host: str) -> bool:
+def _is_own_host(environment: Environment | ExistingSite, host: str) -> bool:
     return host in _list_own_hosts(environment)
 
 
@@ -357,7 +357,7 @@ def search_capacity(
     start = min(start, rate_max)
     plan = create_trial_plan(start, 0, trial_s)
     schedule = Schedule.choose(trial_s, hold_s, _estimate_pauses_s(plan))
-    kinds = tuple(Traffic) if plan.has_cache and options.to in OWN_SITE and share < 1 else (None,)
+    kinds = tuple(Traffic) if plan.has_cache and options.to in SITE_ADDRESSES and share < 1 else (None,)
     minutes = estimate_search_s(schedule.step_s, conditions, len(kinds), schedule.hold_s) / 60
     description = (
         f"from {start:g} visitors per second {f'up to {rate_max:g}' if settings.rate_max else 'upwards'}, in trials of "
@@ -480,7 +480,7 @@ def _inspect_site(session: AnySession, options: RunOptions, plan: Plan) -> Plan:
     """The plan with what the site serves before the load; raises LoadNotStarted. Only its own is searched for pages."""
     copies = [check_site(session.environment, plan) for _ in range(2)]  # what differs is not the page's content
     front_pages = tuple(copy.decode("latin-1") for copy in copies if copy)
-    pages = list_pages(session.environment, plan) if options.to in OWN_SITE else ()
+    pages = list_pages(session.environment, plan) if options.to in SITE_ADDRESSES else ()
     plan = plan.model_copy(update={"front_pages": front_pages, "pages": pages})
     assets = find_assets("".join(front_pages), urlsplit(str(plan.url)).netloc) if plan.weights.get(Visit.READ) else []
     assets_max = int(REQUEST_RATE_MAX / plan.peak_rate) - 2  # a reader also opens two pages

@@ -14,17 +14,17 @@ from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import KINDS, FaultTarget
 from chaos.faults.marks import leave_mark
 from chaos.faults.selection import select_machines
-from chaos.state import TargetState
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from common.errors import describe_error
 from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from existing.cluster.scheduling.nodes import UNREACHABLE
+from health.built import TargetState
 from load.capacity.result import DATA_NODE_DOWN, NO_FAULT, WORKER_DOWN
 from load.results.record import EventMark
 from load.run import LoadNotStarted
 from provisioning.actions.addons import replace_pods
 from provisioning.actions.site import SiteRunning, site_pods, unready_replicas
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.session import Session
 
 HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 600, 2.0

@@ -5,11 +5,11 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field, model_validator
 
+from clients.private_route import SshRoute
 from environments.model import Contact, Url, Visit
 from load.brake import PATIENCE_S
 from load.results.record import Locustfile, compute_order_share
 from load.workers.arrivals import Segment
-from provisioning.clients.private_route import SshRoute
 
 LOGGED_IN = frozenset({Visit.EDIT, Visit.PUBLISH, Visit.UPLOAD})
 WRITING = LOGGED_IN | {Visit.COMMENT, Visit.ORDER}

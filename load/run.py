@@ -15,8 +15,9 @@ from urllib.parse import urljoin
 
 import requests
 
-from certificate.output.redaction import Redactor
-from chaos.existing.front_page import connect_visitor
+from clients.public import PublicHost
+from clients.public_name import NoRecord, require_record
+from clients.wordpress import is_confidential
 from common.exits import note_start
 from common.interrupts import raising_discarded_interrupts
 from common.own_pages import find_own_pages
@@ -24,20 +25,19 @@ from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS
 from common.redaction.urls import list_url_secrets
 from environments.model import NO_EDGE, Environment, Visit
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.cluster.session import AnySession
+from health.existing_front_page import connect_visitor
 from load.brake import CHALLENGE_HEADER, explain_throttling, name_refusal
 from load.plan import Editor, Plan
 from load.results import record
 from load.results.record import FILE, NOT_SAVED, STARTED, RecordError, RecordHeader
 from provisioning.actions.site import create_private_route
-from provisioning.clients.public import PublicHost
-from provisioning.clients.public_name import NoRecord, require_record
-from provisioning.clients.wordpress import is_confidential
 from provisioning.edge.publish import load_suite_token
 from provisioning.session import Session
+from results.redaction import Redactor
 
-OWN_SITE = ("vip", "public")  # values of --to for the environment's own site; any other is a URL
+SITE_ADDRESSES = ("vip", "public")  # values of --to for the environment's own site; any other is a URL
 CHECK_TIMEOUT_S = 10
 END_TIMEOUT_S = 30  # for a process of the generator to exit
 SECRET_MIN = 32
@@ -67,9 +67,9 @@ class LoadTarget:
 def resolve_target(session: AnySession, where: str) -> LoadTarget:
     """The place that `--to` names: `vip`, `public` or a URL; raises LoadNotStarted."""
     environment = session.environment
-    if isinstance(environment, OwnSite):
+    if isinstance(environment, ExistingSite):
         site = environment.site
-        url = site.base + (site.probe or "/") if where in OWN_SITE else where
+        url = site.base + (site.probe or "/") if where in SITE_ADDRESSES else where
         if url.startswith(f"{site.origin}/"):
             return LoadTarget(url, {}, Path(site.ca).read_text() if site.ca else "", {})
     elif where == "vip":
@@ -98,11 +98,11 @@ def create_editor(session: Session, target: LoadTarget) -> Editor:
     return Editor(user=site.admin_user, password=site.admin_password.reveal(), headers=target.headers, route=route)
 
 
-def _open_browser(environment: Environment | OwnSite, plan: Plan) -> requests.Session:
+def _open_browser(environment: Environment | ExistingSite, plan: Plan) -> requests.Session:
     # Only the environment's public host has `resolve` or `ca`; its session uses both.
     if not (plan.resolve or plan.ca):
         browser = requests.Session()
-    elif isinstance(environment, OwnSite):
+    elif isinstance(environment, ExistingSite):
         browser = connect_visitor(environment.site, environment.site.origin).session
     else:
         browser = PublicHost.of(environment.public_side).session()
@@ -115,7 +115,7 @@ def _open_browser(environment: Environment | OwnSite, plan: Plan) -> requests.Se
 
 
 @raising_discarded_interrupts()
-def list_pages(environment: Environment | OwnSite, plan: Plan) -> tuple[str, ...]:
+def list_pages(environment: Environment | ExistingSite, plan: Plan) -> tuple[str, ...]:
     """Paths of the site's own pages, for `Plan.pages`; sends no request if no visit needs them."""
     if not any(plan.weights.get(visit) for visit in (Visit.READ, Visit.COMMENT)):
         return ()
@@ -139,7 +139,7 @@ def _stop_if_throttled(reply: requests.Response, problem: str) -> None:
 
 
 @raising_discarded_interrupts()
-def check_site(environment: Environment | OwnSite, plan: Plan) -> bytes:
+def check_site(environment: Environment | ExistingSite, plan: Plan) -> bytes:
     """Check that the first page is served without a redirect, and return it if it is HTML; raises LoadNotStarted."""
     url, browser = str(plan.url), _open_browser(environment, plan)
     try:

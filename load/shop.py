@@ -5,9 +5,9 @@ from contextlib import contextmanager
 
 from chaos.record.shop import Shop
 from chaos.record.shoppers import MAIL_DOMAIN
-from chaos.state import UNREACHABLE_ERRORS
 from common.errors import describe_error
 from common.interrupts import raising_discarded_interrupts
+from health.built import UNREACHABLE_ERRORS
 from load.plan import ShopPlan
 from load.run import LoadNotStarted
 from provisioning.session import Session

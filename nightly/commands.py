@@ -9,7 +9,7 @@ import typer
 from environments.load import find_environment, load_without_secrets
 from environments.model import Environment
 from environments.permission import explain_denial
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from nightly import delivery
 from nightly.jobs import CiJobs
 from nightly.memory import Message, NightError, open_memory
@@ -95,7 +95,7 @@ def rules() -> None:
     typer.echo(RULES.read_text(), nl=False)
 
 
-def _load(env: str) -> Environment | OwnSite:
+def _load(env: str) -> Environment | ExistingSite:
     """Without a look at secrets: if one is missing, the check says so, and a message goes out."""
     return load_without_secrets(find_environment(env))
 

@@ -10,12 +10,12 @@ from pathlib import Path
 
 from pydantic import BaseModel, Field, ValidationError
 
+from clients.local_state import base
 from common.errors import CommandError
 from common.formats import Versioned
 from environments.model import Environment
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from provisioning.target.identity import hash_placement
-from provisioning.target.state import base
 
 
 class NightError(CommandError):
@@ -54,14 +54,14 @@ class Memory(Versioned):
     tried: dict[str, datetime] = Field(default_factory=dict)
 
 
-def find_file(environment: Environment | OwnSite) -> Path:
+def find_file(environment: Environment | ExistingSite) -> Path:
     """By name and place, not by the target's id: that is unknown while the hypervisor is down."""
-    place = environment.place if isinstance(environment, OwnSite) else hash_placement(environment)
+    place = environment.place if isinstance(environment, ExistingSite) else hash_placement(environment)
     return base() / "nights" / f"{environment.name}-{place}.json"
 
 
 @contextmanager
-def open_memory(environment: Environment | OwnSite) -> Iterator[Memory]:
+def open_memory(environment: Environment | ExistingSite) -> Iterator[Memory]:
     """The memory, locked against other runs, and saved at the end. Raises NightError and OSError."""
     file = find_file(environment)
     file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

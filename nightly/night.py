@@ -10,19 +10,19 @@ from pathlib import Path
 
 from certificate.history.archive import Archive
 from certificate.output.evidence import Evidence
-from certificate.output.redaction import Redactor
 from certificate.record import Record
 from chaos.backups import BACKUP
 from common.command import spell
 from common.verdict import Finding, Verdict
 from environments.model import Environment
 from environments.permission import explain_denial
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from nightly import ci_files, delivery, metrics, rotation
 from nightly.memory import Problem, Severity, open_memory
 from nightly.problems import CHECK, DRILL, Results, compare, write_message
 from nightly.runs import OUT, Commands
 from nightly.thinning import thin_out
+from results.redaction import Redactor
 
 DRILLS_TRIED_MAX = 5  # in one night, until the target supports one
 
@@ -44,7 +44,7 @@ class Summary:
 class Night:
     """`chaos` is the name on the command line that permits drills. `read_clock` returns the local time."""
 
-    environment: Environment | OwnSite
+    environment: Environment | ExistingSite
     commands: Commands
     chaos: str = ""
     read_clock: Callable[[], datetime] = lambda: datetime.now().astimezone()

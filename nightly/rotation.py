@@ -15,7 +15,7 @@ from chaos.planning import estimate_fault_times_s, forecast_gaps, may_stop_datab
 from common.verdict import Gap, NotTested, Verdict
 from environments.hours import Hours
 from environments.model import Environment
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from environments.target import Target
 from existing.cluster.session import recall_site
 from steps.forecast import FEATURES
@@ -34,11 +34,11 @@ def is_restore_due(environment: Target, archive: Archive, now: datetime) -> bool
     return bool(environment.backup) and not is_recent
 
 
-def read_drill_results(environment: Environment | OwnSite, archive: Archive) -> dict[str, EarlierResult]:
+def read_drill_results(environment: Environment | ExistingSite, archive: Archive) -> dict[str, EarlierResult]:
     """The last result of each drill that was ever tested, by a night, a certification or `chaos run`."""
     scenarios = list_scenarios(FEATURES)
     results = {}
-    for drill in _list_site_drills(environment) if isinstance(environment, OwnSite) else DRILLS.values():
+    for drill in _list_site_drills(environment) if isinstance(environment, ExistingSite) else DRILLS.values():
         names = [one.name for one in scenarios if any(step.name == drill.when for step in one.steps)]
         runs = [archive.get_last_result(environment.name, name) for name in (drill.description, *names)]
         if last := max(filter(None, runs), key=lambda run: run.began, default=None):
@@ -46,7 +46,7 @@ def read_drill_results(environment: Environment | OwnSite, archive: Archive) -> 
     return results
 
 
-def _list_site_drills(site: OwnSite) -> Iterator[Drill]:
+def _list_site_drills(site: ExistingSite) -> Iterator[Drill]:
     """The drills that need no person, of the machines that the last check has found."""
     session = recall_site(site)
     for machine, drill in create_machine_drills(session.facts).items() if session else ():
@@ -63,7 +63,11 @@ def is_seen_durable(record: Record) -> bool:
 
 
 def list_due_drills(
-    environment: Environment | OwnSite, last_run: Mapping[str, datetime], now: datetime, *, is_durable: bool = False
+    environment: Environment | ExistingSite,
+    last_run: Mapping[str, datetime],
+    now: datetime,
+    *,
+    is_durable: bool = False,
 ) -> list[Drill]:
     """The drills that the file permits and that end within its hours; first the one that ran longest ago.
 
@@ -71,7 +75,7 @@ def list_due_drills(
     """
     declared = environment.nightly.drill_hours
     left = Hours.parse(declared).compute_time_left(now) if declared else timedelta()
-    if isinstance(environment, OwnSite):
+    if isinstance(environment, ExistingSite):
         drills = [drill for drill in _list_site_drills(environment) if drill.hold_s + ROUND_S <= left.total_seconds()]
         return sorted(drills, key=lambda drill: last_run.get(drill.name, NEVER))
     unattended = environment.model_copy(update={"chaos": environment.chaos.model_copy(update={"manual_power": False})})

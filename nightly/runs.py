@@ -12,11 +12,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from threading import Event, Timer
 
-from certificate.output.page import VERDICT
 from certificate.record import CertificateUnreadable, Record
 from chaos.baseline import SLOWER
 from chaos.own.feature import NO_OWN_DRILLS
 from common.verdict import Finding, Verdict
+from results.names import VERDICT
 
 OUT = Path("out/nights")
 # Then a command is interrupted as by Ctrl-C, which heals faults and writes a certificate.

@@ -3,6 +3,12 @@
 from collections.abc import Collection
 from functools import partial
 
+from clients.cloudflare import Account
+from clients.kubernetes import Cluster
+from clients.local_state import State
+from clients.proxmox import ProxmoxClient
+from clients.public import PublicHost
+from clients.ssh import Shell
 from environments.model import Environment
 from environments.roles import Role
 from provisioning.action import Action
@@ -44,11 +50,6 @@ from provisioning.backup.declared import BackupsDeclared, BackupsStopped
 from provisioning.backup.machines import MachineBackupsDeclared
 from provisioning.backup.precaution import EndpointMoveBackedUp, FormerNodesBackedUp, Precaution
 from provisioning.backup.rebuild import LocalTablesListed, RestoreBegun, RestoreRecord, SiteRestored, SiteSource
-from provisioning.clients.cloudflare import Account
-from provisioning.clients.kubernetes import Cluster
-from provisioning.clients.proxmox import ProxmoxClient
-from provisioning.clients.public import PublicHost
-from provisioning.clients.ssh import Shell
 from provisioning.edge.connector import Connector
 from provisioning.edge.detour import TunnelDetoured
 from provisioning.edge.forms import FormsClosed, FormsOpened
@@ -62,7 +63,6 @@ from provisioning.target.edits import EditsChecked
 from provisioning.target.first_build import SiteBegun, SiteFinished
 from provisioning.target.preflight import HypervisorFit
 from provisioning.target.record import TargetRecorded
-from provisioning.target.state import State
 from provisioning.target.survey import Survey
 
 

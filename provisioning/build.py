@@ -12,11 +12,12 @@ from kubernetes.client.exceptions import ApiException
 from urllib3.exceptions import HTTPError
 from yaml import YAMLError
 
+from clients.durable import changing
+from common.errors import ActionFailed, read_response_body
 from common.interrupts import raising_discarded_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.secret import SecretMissing
-from provisioning.action import Action, ActionFailed, BuildFailed, SupportsManualSettings, read_response_body
-from provisioning.clients.durable import changing
+from provisioning.action import Action, BuildFailed, SupportsManualSettings
 
 # Errors of the target that an action did not handle. Any other exception is a bug, and shows its traceback.
 TARGET_ERRORS = (

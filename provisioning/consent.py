@@ -4,8 +4,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from common.errors import ActionFailed
 from common.statusline import LINE, Status
-from provisioning.action import ActionFailed, BuildFailed, Interruption, NoConsent
+from provisioning.action import BuildFailed, Interruption, NoConsent
 from provisioning.build import Reporter
 
 # Shows the steps that interrupt visitors, and returns whether the user agrees.

@@ -8,22 +8,23 @@ from functools import partial
 import typer
 from rich.console import Console
 
+from clients.cloudflare import Account, find_own
+from clients.local_state import State
+from clients.proxmox import OFFLINE, ProxmoxClient, Vm, select_own_vms
+from clients.proxmox_ha import HaManager
+from clients.public_name import forget_record
+from common.errors import ActionFailed
 from common.options import Confirm, Env
+from common.parallel import in_parallel
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
-from provisioning.action import ActionFailed
-from provisioning.actions.machines import TEMPLATE_TAG, in_parallel, list_vms
+from provisioning.actions.machines import TEMPLATE_TAG, list_vms
 from provisioning.backup.machines import MachineBackupsDeclared
-from provisioning.clients.cloudflare import Account, find_own
-from provisioning.clients.proxmox import OFFLINE, ProxmoxClient, Vm, select_own_vms
-from provisioning.clients.proxmox_ha import HaManager
-from provisioning.clients.public_name import forget_record
 from provisioning.edge.forms import FormsClosed
 from provisioning.edge.publish import AccessDeclared, build_people_policy, build_suite_policy
 from provisioning.nas.place import Place
 from provisioning.session import Session, open_session
 from provisioning.target.identity import hash_placement
-from provisioning.target.state import State
 from provisioning.target.survey import Survey
 
 DISCONNECTED_TIMEOUT_S, READ_TIMEOUT_S = 120, 10

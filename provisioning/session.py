@@ -5,25 +5,26 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 
+from clients.kubernetes import Cluster
+from clients.local_state import EnvironmentLocked, State
+from clients.proxmox import ProxmoxClient, RetryPolicy
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.estimate import Durations
 from common.provider_interface import ProviderError, import_provider
 from common.statusline import LINE
 from environments.load import EnvironmentInvalid, find_environment, load_environment, require_files
 from environments.model import Environment
-from provisioning.action import ActionFailed, BuildFailed, NoConsent
+from provisioning.action import BuildFailed, NoConsent
 from provisioning.actions.ndb import NdbCluster
 from provisioning.actions.sql_node import Database
 from provisioning.backup.rebuild import SiteSource, find_source
 from provisioning.bringup import create_actions
 from provisioning.build import BuildResult, Reporter, run_actions
-from provisioning.clients.kubernetes import Cluster
-from provisioning.clients.proxmox import ProxmoxClient, RetryPolicy
-from provisioning.clients.ssh import Shell
 from provisioning.consent import Ask, Consent, refuse
 from provisioning.report import ProgressTracker
 from provisioning.target.identity import identify_target
 from provisioning.target.lock import TargetLock
-from provisioning.target.state import EnvironmentLocked, State
 from provisioning.target.survey import Survey
 
 # Expected errors of a run; their messages say what to do.

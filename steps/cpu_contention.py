@@ -9,10 +9,10 @@ import pytest
 from pytest_bdd import then, when
 
 from chaos.faults.kinds import FaultTarget, get_kind
+from common.parallel import in_parallel
 from common.verdict import Emulated
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
 from provisioning.actions.sql_node import PORT
 from provisioning.session import Session
 from steps.cluster.nodes import find_containers

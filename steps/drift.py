@@ -4,10 +4,11 @@ from collections.abc import Mapping
 
 from pytest_bdd import parsers, then
 
+from clients.proxmox import select_own_vms
+from common.errors import ActionFailed
 from common.verdict import NotTested
-from provisioning.action import ActionFailed, OnlyForUser
+from provisioning.action import OnlyForUser
 from provisioning.bringup import create_actions
-from provisioning.clients.proxmox import select_own_vms
 from provisioning.session import Session
 from steps.assertions import assert_no_failures
 

@@ -16,7 +16,6 @@ from textwrap import TextWrapper
 import pytest
 from pytest_bdd import given, then, when
 
-from certificate.names import name_service
 from certificate.pytest_plugin import EVIDENCE, get_template
 from certificate.verdict import OWN_DRILL
 from chaos.attempts import run_attempts
@@ -29,19 +28,20 @@ from chaos.faults.healer import SharedHealer, start_healer
 from chaos.faults.journal import HealFailed
 from chaos.record.history import ORDER, UPDATE, History
 from chaos.runner import DrillRun, Observer, build_command
-from chaos.services import API, DATA, FILES, ORIGIN, PAGES, PUBLIC, PUBLIC_LONG_TIMEOUT, VISITORS, WRITES
+from clients.local_state import EnvironmentLocked
+from clients.proxmox import HypervisorError
 from common.provider_interface import ProviderError
 from common.verdict import Finding, Inconclusive, NotApplicable, NotTested, Verdict
 from environments.load import EnvironmentInvalid
 from environments.model import NO_EDGE
 from environments.permission import explain_denial
 from existing.cluster.session import AnySession
-from provisioning.clients.proxmox import HypervisorError
 from provisioning.session import Session
-from provisioning.target.state import EnvironmentLocked
+from results.names import name_service
+from results.services import API, DATA, FILES, ORIGIN, PAGES, PUBLIC, PUBLIC_LONG_TIMEOUT, VISITORS, WRITES
 
 CORE, ALL = "core", "all"
-OWN_SITE = "own_site"  # the marker of the scenarios of a site that haproof did not build
+EXISTING_SITE = "existing_site"  # the marker of the scenarios of a site that haproof did not build
 
 
 @dataclass(frozen=True)
@@ -156,7 +156,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
     if option.drills == CORE:
         selected = [item for item in drills if (drill := find_drill(item)) and drill.core]
-        selected += [item for item in drills if item.get_closest_marker(OWN_DRILL) or item.get_closest_marker(OWN_SITE)]
+        selected += [
+            item for item in drills if item.get_closest_marker(OWN_DRILL) or item.get_closest_marker(EXISTING_SITE)
+        ]
     elif option.drills.isdigit():
         selected = random.Random(option.seed).sample(drills, min(int(option.drills), len(drills)))
     else:

@@ -10,11 +10,11 @@ from itertools import pairwise
 
 from pytest_bdd import then, when
 
+from clients.wordpress import WordPressClient, WordPressError
 from common.page import explain_incomplete_page
 from common.verdict import Inconclusive
 from environments.roles import Role
 from provisioning.actions.ndb import DATA_DIRECTORY
-from provisioning.clients.wordpress import WordPressClient, WordPressError
 from provisioning.durability.probe import list_wait_problems
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless

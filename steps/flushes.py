@@ -6,12 +6,12 @@ from typing import Any
 
 from pytest_bdd import then
 
+from clients.proxmox import ProxmoxClient
+from common.parallel import in_parallel
 from common.quotes import group_by_kind
 from environments.model import Machine
-from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import NdbCluster
 from provisioning.actions.sql_node import Database
-from provisioning.clients.proxmox import ProxmoxClient
 from provisioning.session import Session
 from steps.assertions import assert_no_failures
 from steps.machines import DISK

@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import testinfra
 
+from clients.ssh import Shell
 from environments.model import Machine
-from provisioning.clients.ssh import Shell
 
 Result = TypeVar("Result")
 

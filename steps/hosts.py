@@ -4,13 +4,13 @@ from contextlib import suppress
 
 from pytest_bdd import given, then
 
-from chaos.state import TargetState
+from clients.proxmox import ProxmoxClient, locate_machines
+from clients.proxmox_ha import QUEUED, STARTED, TRANSITIONAL, HaManager
 from common.poll import DeadlineExceeded, poll
 from common.verdict import NotApplicable
 from environments.model import Environment
 from environments.placement import list_new_weak_points, select_arbitrators, select_managed
-from provisioning.clients.proxmox import ProxmoxClient, locate_machines
-from provisioning.clients.proxmox_ha import QUEUED, STARTED, TRANSITIONAL, HaManager
+from health.built import TargetState
 from provisioning.session import Session
 from provisioning.target.cluster_preflight import (
     check_cluster,

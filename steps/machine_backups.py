@@ -6,12 +6,12 @@ from collections.abc import Iterator, Mapping
 import pytest
 from pytest_bdd import given, then, when
 
+from clients.proxmox import HypervisorError, ProxmoxClient
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable
 from environments.model import Environment, Machine, MachineBackups
 from environments.roles import Role
 from provisioning.backup.machines import MachineBackup, back_up, read_jobs, restore_isolated
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.growth import delete_vm
 

@@ -8,14 +8,15 @@ from typing import Any
 import pytest
 from pytest_bdd import given, parsers, then, when
 
-from chaos.state import list_moving_addresses
+from clients.proxmox import ProxmoxClient, Vm, parse_cards, select_own_vms
+from clients.ssh import Unreachable
+from common.parallel import in_parallel
 from common.verdict import NotApplicable
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.actions.machines import REMOVED_TAG, in_parallel, size_gib
+from health.built import list_moving_addresses
+from provisioning.actions.machines import REMOVED_TAG, size_gib
 from provisioning.actions.restarts import FILE_SYSTEM_SHARE_MIN
-from provisioning.clients.proxmox import ProxmoxClient, Vm, parse_cards, select_own_vms
-from provisioning.clients.ssh import Unreachable
 from provisioning.nas.jobs import DEFINE_WITHOUT_NAS
 from provisioning.nodes.texts import MOUNT_DISKS
 from provisioning.session import Session

@@ -8,10 +8,10 @@ from ipaddress import IPv4Address
 
 from pytest_bdd import then, when
 
+from common.errors import ActionFailed
 from common.verdict import NotTested
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 

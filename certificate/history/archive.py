@@ -12,9 +12,9 @@ from certificate.history.growth import WINDOW, Point, warn_of_shortage
 from certificate.history.trend import EARLIER_RUNS_MIN, compare_figures
 from certificate.record import EarlierResult, Notice, PromiseRecord, Record, ScenarioRecord, SlowerFigure
 from certificate.verdict import DRILL
+from clients.local_state import base
 from common.formats import FORMAT, explain_newer
 from common.verdict import Verdict
-from provisioning.target.state import base
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS run (

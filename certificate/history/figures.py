@@ -8,9 +8,10 @@ from typing import Any
 
 import requests
 
-from certificate.impact import Impact
 from certificate.record import ScenarioRecord
 from common.verdict import Verdict
+from results.impact import Impact
+from results.names import VERDICT
 
 FRONT_PAGE = "front page at the virtual address, median, ms"
 FRONT_PAGES = 20  # requests, of which the median counts
@@ -29,7 +30,7 @@ def collect_scenario_figures(scenarios: Iterable[ScenarioRecord], folder: Path) 
     figures: dict[str, float] = {}
     for scenario in scenarios:
         if scenario.verdict is Verdict.PROVEN:
-            drill_files = [folder / name for name in scenario.evidence if Path(name).name == "verdict.json"]
+            drill_files = [folder / name for name in scenario.evidence if Path(name).name == VERDICT]
             for file in (folder / name for name in scenario.evidence if Path(name).name == RESTORE_FILE):
                 restored = json.loads(file.read_text())
                 figures |= {RECOVERY_POINT: restored["age_s"], RECOVERY_TIME: restored["took_s"]}
@@ -43,9 +44,7 @@ def collect_scenario_figures(scenarios: Iterable[ScenarioRecord], folder: Path) 
 def find_longest_outage_s(scenarios: Iterable[ScenarioRecord], folder: Path, service: str) -> float | None:
     """The longest outage of a service in the drills of these scenarios, seconds; None where no drill probed it."""
     lengths_s = []
-    for file in (
-        folder / name for scenario in scenarios for name in scenario.evidence if Path(name).name == "verdict.json"
-    ):
+    for file in (folder / name for scenario in scenarios for name in scenario.evidence if Path(name).name == VERDICT):
         probed = json.loads(file.read_text())["layers"].get(service)
         lengths_s += [outage["length_s"] for outage in probed["outages"]] if probed else []
     return max(lengths_s, default=None)
@@ -54,7 +53,7 @@ def find_longest_outage_s(scenarios: Iterable[ScenarioRecord], folder: Path, ser
 def collect_drill_figures(verdict: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
     """What visitors lost, the longest outage of each service with a limit (“away”), and the time to full redundancy.
 
-    In seconds. The history has these names, so they do not change; `certificate.names.name_figure` translates “away”.
+    In seconds. The history has these names, so they do not change; `results.names.name_figure` translates “away”.
     """
     drill, impact = verdict["drill"], Impact.read(verdict)
     if impact and (losses := [loss for loss in (impact.public, impact.inside) if loss]):

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from certificate.output.redaction import Redactor
 from common.formats import Versioned
 from environments.load import list_files, read_settings
 from environments.private import hide_settings, list_inline_secrets, read_public_text
+from results.redaction import Redactor
 
 FILE = "setup.json"  # in the folder of a drill that no certificate has
 

@@ -9,8 +9,8 @@ from datetime import datetime
 from pathlib import Path
 
 from certificate.output import junit, page
-from certificate.output.redaction import Redactor
 from certificate.record import FILE, Record
+from results.redaction import Redactor
 
 LATEST = "latest"
 OUT = Path("out")

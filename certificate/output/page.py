@@ -12,19 +12,19 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from certificate.history.trend import EARLIER_RUNS_MIN
-from certificate.impact import DRAIN, Impact, ReaderImpact, VisitorLoss, format_seconds
 from certificate.limits import AVAILABILITY
-from certificate.names import SERVICES, WRITE_NAMES, name_figure, name_role, name_service
 from certificate.output.problems import ROWS_MAX, list_problems
-from certificate.prediction import PredictedLoss
 from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import DRILL, Outcome, select_deciding_finding
-from certificate.waits import describe_waits
-from certificate.writes import describe_writes, summarize_writes
 from common.verdict import Gap, Verdict
 from environments.roles import ROLES
+from results.impact import DRAIN, Impact, ReaderImpact, VisitorLoss, format_seconds
+from results.names import SERVICES, VERDICT, WRITE_NAMES, name_figure, name_role, name_service
+from results.prediction import PredictedLoss
+from results.waits import describe_waits
+from results.writes import describe_writes, summarize_writes
 
-LOG_MAX_CHARS, VERDICT = 6000, "verdict.json"
+LOG_MAX_CHARS = 6000
 MEDIA_TYPES = {".svg": "image/svg+xml", ".png": "image/png"}
 # The CSS class of a verdict; its name is always printed next to it.
 CLASSES = {

@@ -12,14 +12,15 @@ from pytest_bdd.scenario import scenario_wrapper_template_registry
 
 from certificate.attribution import list_broken_promises
 from certificate.output.evidence import Evidence
-from certificate.output.page import RESULTS, VERDICT
-from certificate.output.redaction import Redactor
+from certificate.output.page import RESULTS
 from certificate.promises import Scenario, applies_to, get_tags, list_scenarios, read
 from certificate.record import ScenarioRecord
 from certificate.verdict import DRILL, NOT_REACHED, OWN_DRILL, classify_error, select_deciding_finding
 from common.verdict import Finding, Gap, NotTested, Verdict
 from environments.model import Environment
 from existing.cluster.session import SiteSession
+from results.names import VERDICT
+from results.redaction import Redactor
 
 EVIDENCE = "evidence"  # the user property with which a scenario names a folder of evidence
 OWN_SCENARIOS = pytest.StashKey[Mapping[Scenario, str]]()  # of the run: the owner's drills, with their texts

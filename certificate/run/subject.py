@@ -4,17 +4,17 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from certificate import limits, own_site, versions
+from certificate import existing_site, limits, versions
 from certificate.history import figures
 from certificate.limits import Limit
 from certificate.outlook import Outlook
 from certificate.promises import Promise, read
 from certificate.record import MachineRecord, PromiseRecord, ScenarioRecord
+from clients.proxmox import HypervisorError, locate_machines
 from common.verdict import Verdict
 from environments.model import Environment
 from environments.secret import SecretMissing
 from existing.cluster.session import AnySession, SiteSession
-from provisioning.clients.proxmox import HypervisorError, locate_machines
 from provisioning.session import Session
 
 
@@ -108,13 +108,13 @@ class SiteSubject(Subject):
 
     def describe(self) -> dict[str, Any]:
         """As it was discovered."""
-        return own_site.describe_site(self._site, self._file)
+        return existing_site.describe_site(self._site, self._file)
 
     def _read_promises(self) -> Sequence[Promise]:
-        return own_site.read_site_promises(self._file, self._site.facts)
+        return existing_site.read_site_promises(self._file, self._site.facts)
 
     def _find_limits(self) -> Mapping[str, Limit]:
-        return own_site.find_site_limits(self._site.facts)
+        return existing_site.find_site_limits(self._site.facts)
 
     def _shows(self, scenario: ScenarioRecord, promise: Promise) -> bool:
         return bool(scenario.promises)

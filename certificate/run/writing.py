@@ -14,14 +14,14 @@ from certificate.history.growth import warn_of_shortage
 from certificate.outlook import Outlook
 from certificate.output import attestation
 from certificate.output.evidence import Evidence, make_private
-from certificate.output.redaction import Redactor
 from certificate.record import Record, Software
 from certificate.run.scenarios import ScenarioResults
 from certificate.run.subject import Subject
-from certificate.tolerances import CACHE_TOLERANCES, TOLERANCES
 from certificate.verdict import Outcome
 from certificate.worst_loss import describe_lost_writes, describe_worst_loss
 from existing.cluster.session import AnySession
+from results.redaction import Redactor
+from results.tolerances import CACHE_TOLERANCES, TOLERANCES
 
 IDENTIFIERS = ("environment", "sha256", "evidence", "feature", "tags")  # fields by which files and runs are found
 

@@ -6,14 +6,14 @@ Before sites waited for their disks, writes since the last checkpoint were excus
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from certificate.tolerances import RESPONSE_MAX_S
 from chaos.evaluation.effect import SILENCING_FAULTS, has_answered
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.service import Measurements
 from chaos.record.history import ProbeResult, WriteResult
-from chaos.services import DATA
 from environments.roles import Role
+from results.services import DATA
+from results.tolerances import RESPONSE_MAX_S
 
 ENDING_FAULTS = ("ndbmtd killed", "ndbmtd stopped")
 MEMBER = "ndb/"  # prefix of the services that ask a management node whether a data node is started

@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from certificate.names import name_service
 from chaos.evaluation.injected import InjectedFault
 from chaos.record.history import History, ProbeResult
+from results.names import name_service
 
 # A service without probes for longer than so many intervals plus so many seconds cannot be evaluated. That applies to
 # the end of a record, and to probes over SSH, which skip what was due while their computer was busy. Of all other

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from certificate.tolerances import HEAL_MAX_S, LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S, PROBE_LATE_MAX_S
 from chaos.evaluation import pressure
 from chaos.evaluation.coverage import ONE_AT_A_TIME
 from chaos.evaluation.injected import InjectedFault
@@ -28,6 +27,7 @@ from chaos.record.history import (
     ProbeResult,
     StateChange,
 )
+from results.tolerances import HEAL_MAX_S, LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S, PROBE_LATE_MAX_S
 
 # With these errors, a request has not left this computer. A lost machine gives a timeout or EHOSTUNREACH.
 OWN_ERRNOS = (

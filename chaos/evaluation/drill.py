@@ -7,8 +7,6 @@ A drill passes only if all was tested. Too few probes, or a fault that was not i
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from certificate.impact import NOT_DRAINED
-from certificate.names import WATCHED, get_service_order
 from certificate.verdict import select_deciding_finding
 from chaos.evaluation.checkers import CHECKERS
 from chaos.evaluation.checkpoint import create_excuse
@@ -21,7 +19,6 @@ from chaos.evaluation.service import Measurements, ServiceResult
 from chaos.evaluation.updates import summarize_updates
 from chaos.evaluation.waits import Wait, measure_waits
 from chaos.evaluation.writes import WriteSummary, summarize_writes
-from chaos.part_state import NO_RESPONSE
 from chaos.record.history import (
     CPU_TIME,
     DROPPED,
@@ -36,6 +33,9 @@ from chaos.record.history import (
     WriteResult,
 )
 from common.verdict import Finding, Verdict
+from health.part_state import NO_RESPONSE
+from results.impact import NOT_DRAINED
+from results.names import WATCHED, get_service_order
 
 # A change in the state of these parts does not mean that the target itself detected the fault.
 EXTERNAL_CHECKS = {"machines", "restarts", "endpoints", "site", "page caches", "MetalLB", "clock", CPU_TIME}

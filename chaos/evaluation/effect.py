@@ -7,9 +7,9 @@ import math
 from collections.abc import Sequence
 
 from chaos.evaluation.injected import InjectedFault
-from chaos.part_state import NO_RESPONSE
 from chaos.record.history import ANSWERS, DROPPED, MACHINES, OF_MACHINE, History, StateChange
-from chaos.timers import Timers
+from health.part_state import NO_RESPONSE
+from results.timers import Timers
 
 POWER_FAULTS = ("power cut", "shutdown", "plug pulled", "hypervisor lost")
 SILENCING_FAULTS = (*POWER_FAULTS, "hang", "network down")

@@ -3,17 +3,17 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from certificate.names import get_service_order, name_service
-from certificate.tolerances import RESPONSE_MAX_S
 from chaos.evaluation import pressure
 from chaos.evaluation.causes import find_causes
 from chaos.evaluation.loss import get_heal_s
 from chaos.evaluation.outages import Outage, name_error
 from chaos.evaluation.recovery import explain_old_pages
 from chaos.evaluation.service import Measurements
-from chaos.part_state import HEALTHY_STATE, NO_RESPONSE
 from chaos.record.history import History, Pressure, ProbeResult, StateChange
-from chaos.services import ADDRESSES, API, READERS
+from health.part_state import HEALTHY_STATE, NO_RESPONSE
+from results.names import get_service_order, name_service
+from results.services import ADDRESSES, API, READERS
+from results.tolerances import RESPONSE_MAX_S
 
 NOT_FOUND = "not found"
 PARTS = ("nodes", "replicas", "endpoints", "add-ons", "workloads", "database")  # as the monitor records them

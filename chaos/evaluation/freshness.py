@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 
-from certificate.tolerances import HANGING_S, RESPONSE_MAX_S
 from chaos.evaluation.doubt import Doubt, merge
 from chaos.record.history import History, ProbeResult
-from chaos.services import READERS, VISITORS
 from common.page_cache import GRACE_S, LIFETIME_S, OUTAGE_GRACE_S
+from results.services import READERS, VISITORS
+from results.tolerances import HANGING_S, RESPONSE_MAX_S
 
 FRESH_S = LIFETIME_S + GRACE_S
 

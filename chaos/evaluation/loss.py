@@ -4,10 +4,10 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from certificate.tolerances import ADDRESS_CLAIM_MAX_S, PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SERVED_IN_A_ROW
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
 from chaos.record.history import ProbeResult
+from results.tolerances import ADDRESS_CLAIM_MAX_S, PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SERVED_IN_A_ROW
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,8 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import zip_longest
 
-from certificate.names import name_service
 from chaos.record.history import NOT_MOUNTED, Aborted, Event, History, ProbeResult, WriteResult
+from results.names import name_service
 
 # Failures between successes belong to one partial outage if they are closer together than this.
 FAILURE_GAP_S = 2.0

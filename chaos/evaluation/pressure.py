@@ -4,8 +4,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from statistics import fmean
 
-from certificate.tolerances import CPU_BUSY_MIN_PERCENT, CPU_TAKEN_MIN_PERCENT, CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT
 from chaos.record.history import Pressure
+from results.tolerances import CPU_BUSY_MIN_PERCENT, CPU_TAKEN_MIN_PERCENT, CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT
 
 STEAL, CPU_WAIT = "steal_percent", "cpu_wait_percent"
 # For each field of Pressure: its name in results, and the value from which it is a shortage.

@@ -5,7 +5,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from certificate.names import name_service
 from chaos.evaluation.coverage import find_probe_gaps, list_gaps
 from chaos.evaluation.doubt import Doubt, Readings, find_disturbances, merge
 from chaos.evaluation.injected import InjectedFault
@@ -14,6 +13,7 @@ from chaos.evaluation.recovery import check_recovery
 from chaos.evaluation.service import Measurements, ServiceResult, evaluate_service
 from chaos.record.history import History, ProbeResult, TimeLimit
 from common.verdict import Finding, Verdict
+from results.names import name_service
 
 
 class RecordReadings:

@@ -6,12 +6,12 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from certificate.names import WATCHED, name_service
-from certificate.tolerances import QUIET_MAX_S, RELAPSES, RESPONSE_MAX_S, SLOWER_FACTOR, STEADY_S
 from chaos.evaluation.outages import group_by_service, group_failures
 from chaos.record.history import Event, History, Phase, ProbeResult
 from common.page_cache import GRACE_S, LIFETIME_S
 from common.verdict import Finding, Verdict
+from results.names import WATCHED, name_service
+from results.tolerances import QUIET_MAX_S, RELAPSES, RESPONSE_MAX_S, SLOWER_FACTOR, STEADY_S
 
 REPLICA = "pod/"  # prefix of the services that probe the replica on one worker
 FILES_OF_A_REPLICA = ("nfs/read", "nfs/write")  # probed in the volume of one replica

@@ -11,10 +11,7 @@ from rich.box import SIMPLE_HEAD
 from rich.console import Console
 from rich.table import Table
 
-from certificate.names import WATCHED, WRITE_NAMES, get_service_order, name_service
 from certificate.output import page
-from certificate.prediction import PredictedLoss
-from certificate.waits import SHOPPERS, describe_waits
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.loss import get_response_max_s, is_delay_only
 from chaos.evaluation.outages import Outage
@@ -29,8 +26,11 @@ from chaos.record.scenario import read_scenario
 from common.digests import FILES, list_digests
 from common.formats import FORMAT
 from common.verdict import Verdict
+from results.names import VERDICT, WATCHED, WRITE_NAMES, get_service_order, name_service
+from results.prediction import PredictedLoss
+from results.waits import SHOPPERS, describe_waits
 
-VERDICT, PICTURE, PAGE = "verdict.json", "timeline.svg", "report.html"
+PICTURE, PAGE = "timeline.svg", "report.html"
 WHOLE_DRILL = "drill"
 UNMEASURED_MAX = 3  # lines in the terminal; the page has all
 COLUMNS = 78  # pytest indents these lines by two

@@ -10,13 +10,13 @@ from functools import cached_property
 from itertools import accumulate, compress
 from statistics import fmean, median
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.loss import RoundLoss, get_heal_s, measure_round
 from chaos.evaluation.outages import Outage
 from chaos.record.history import ProbeResult, TimeLimit
-from chaos.services import READERS
 from provisioning.actions.rolling import RESTART
+from results.services import READERS
+from results.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
 
 WINDOW_MIN = 16  # requests; in fewer, all may fail by chance
 # Responses in the first third of a fault show no takeover: they may come before the fault has its effect.

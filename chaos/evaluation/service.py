@@ -6,8 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from certificate.names import name_service
-from certificate.tolerances import RESPONSE_MAX_S, STEADY_S
 from chaos.evaluation.causes import find_causes
 from chaos.evaluation.doubt import Doubt
 from chaos.evaluation.freshness import list_old_pages
@@ -27,10 +25,12 @@ from chaos.evaluation.recovery import locate_finding
 from chaos.evaluation.rules import ServiceRound, list_broken_rules
 from chaos.record.history import NOT_MOUNTED, History, ProbeResult, TimeLimit
 from chaos.record.scenario import read_scenario
-from chaos.services import READERS
-from chaos.timers import NO_OUTAGE
 from common.verdict import Finding, Verdict
 from provisioning.actions.rolling import DRAIN
+from results.names import name_service
+from results.services import READERS
+from results.timers import NO_OUTAGE
+from results.tolerances import RESPONSE_MAX_S, STEADY_S
 
 
 @dataclass(frozen=True)

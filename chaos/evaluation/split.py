@@ -4,9 +4,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from chaos.evaluation.injected import InjectedFault
-from chaos.part_state import NO_RESPONSE
-from chaos.record.history import OWNERS, History, StateChange, WriteResult
+from chaos.record.history import History, StateChange, WriteResult
 from common.verdict import Finding, Verdict
+from health.part_state import NO_RESPONSE
+from results.services import OWNERS
 
 AND = " and "  # between the owners in a state
 

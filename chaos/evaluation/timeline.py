@@ -4,15 +4,15 @@ import math
 from collections.abc import Callable, Iterator
 from html import escape
 
-from certificate.names import get_service_order, name_service
 from certificate.output.page import TICKS_S
-from certificate.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.injected import group_rounds
 from chaos.evaluation.loss import is_delay_only
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.service import ServiceResult
 from chaos.record.history import History, ProbeResult, WriteResult
+from results.names import get_service_order, name_service
+from results.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 
 # In pixels: the width of the picture and of its margins, the height of a service's row and of a fault's line, and more.
 WIDTH, LEFT, RIGHT, ROW = 900, 196, 14, 19

@@ -4,15 +4,15 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from certificate.impact import ADDRESS_AND_PAGES, READERS_AT, Impact, ReaderImpact, VisitorLoss
-from certificate.names import name_component
-from certificate.tolerances import RESPONSE_MAX_S
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.injected import InjectedFault, group_rounds
 from chaos.evaluation.outages import CONSECUTIVE_FAILURES
 from chaos.evaluation.service import ServiceResult
 from chaos.record.history import CLOUDFLARE, EMULATED, History, ProbeResult, StateChange
-from chaos.services import EDITORS
+from results.impact import ADDRESS_AND_PAGES, READERS_AT, Impact, ReaderImpact, VisitorLoss
+from results.names import name_component
+from results.services import EDITORS
+from results.tolerances import RESPONSE_MAX_S
 
 PAGE_INTERVAL_S = 1.0  # between two probes of a page, unless the record has a longer time
 

@@ -3,14 +3,14 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S
-from certificate.waits import EDITORS, SHOPPERS
 from chaos.evaluation.doubt import find_covering, find_disturbances
 from chaos.evaluation.injected import InjectedFault, group_rounds
 from chaos.record.history import ORDER, History, TimeLimit, WriteResult
-from chaos.services import PAGES
-from chaos.timers import EDITOR_TIMEOUT_S
 from common.verdict import Finding, Verdict
+from results.services import PAGES
+from results.timers import EDITOR_TIMEOUT_S
+from results.tolerances import PAGE_RESPONSE_MAX_S
+from results.waits import EDITORS, SHOPPERS
 
 PEOPLE = {ORDER: SHOPPERS, "post": EDITORS, "upload": EDITORS}  # by what they write
 ORDER_MAX_S = 3 * PAGE_RESPONSE_MAX_S  # the cart, the checkout, and the order

@@ -15,11 +15,21 @@ from chaos.faults.cutoff import BY_HAND, ISOLATION
 from chaos.faults.drain import DRAIN
 from chaos.faults.kinds import KINDS, ONLY_BUILT, FaultKind, FaultTarget, HypervisorFault, ShellFault, get_kind
 from chaos.faults.marks import explain_missing_mark, explain_unseen_tasks
-from chaos.faults.selection import RoleSnapshot, TargetUnavailable
+from chaos.faults.selection import TargetUnavailable
 from chaos.own.sentences import match_sentence
 from chaos.planning import PlannedFault, count_machines_down, describe_plan, select_targets
-from chaos.services import EDITORS
-from chaos.timers import (
+from clients.ssh import Unreachable
+from common.verdict import NotTested
+from environments.site import OTHER, ExistingSite, SiteMachine
+from environments.target import get_hosts
+from existing.advice.prediction import DETACH_S, Predictor
+from existing.cluster.facts import Danger, PartKind, Risk, SiteFacts
+from existing.cluster.objects import ClusterObjects, list_nodes, remove_kind
+from existing.cluster.session import SiteSession
+from existing.cluster.weak_points import explain_weak_control_plane, group_by_host
+from health.roles import RoleSnapshot
+from results.services import EDITORS
+from results.timers import (
     Budget,
     Timers,
     endpoints_dropped,
@@ -28,15 +38,6 @@ from chaos.timers import (
     outage_until_restart,
     restarted_by_ha,
 )
-from common.verdict import NotTested
-from environments.site import OTHER, OwnSite, SiteMachine
-from environments.target import get_hosts
-from existing.advice.prediction import DETACH_S, Predictor
-from existing.cluster.facts import Danger, PartKind, Risk, SiteFacts
-from existing.cluster.objects import ClusterObjects, list_nodes, remove_kind
-from existing.cluster.session import SiteSession
-from existing.cluster.weak_points import explain_weak_control_plane, group_by_host
-from provisioning.clients.ssh import Unreachable
 
 EACH_MACHINE = "each-machine"  # this and the next two are the names of groups of drills
 EACH_HOST, EACH_DRAIN = "hypervisor-lost", "drain"
@@ -125,7 +126,7 @@ def select_further_drills(session: SiteSession, *, is_attended: bool = True) -> 
     return switched | (groups[EACH_DRAIN] if chaos.drain else {})
 
 
-def choose_cutoff(site: OwnSite, machine: SiteMachine) -> FaultKind:
+def choose_cutoff(site: ExistingSite, machine: SiteMachine) -> FaultKind:
     """The hardest way to take a machine away that the file allows; raises NotTested with the line to add.
 
     With [hypervisor], a VM without the tag is left alone.
@@ -213,7 +214,7 @@ def describe_fault(session: SiteSession, faults: Sequence[PlannedFault]) -> list
     return lines + [f"Not examined: {risk.text}." for risk in session.facts.risks if risk.danger is Danger.UNSEEN]
 
 
-def _substitute(site: OwnSite, kind: FaultKind, machine: SiteMachine) -> FaultKind:
+def _substitute(site: ExistingSite, kind: FaultKind, machine: SiteMachine) -> FaultKind:
     """What does the same to a machine without a VM. A network fault is no power cut."""
     if kind is POWER and site.chaos.manual_power:
         return replace(BY_HAND, machine=machine.name)

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from chaos.faults.cutoff import BY_HAND
 from chaos.faults.drain import DRAIN
 from chaos.planning import PlannedFault
-from chaos.timers import Timers
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.advice.prediction import Predictor
 from existing.cluster.facts import Eviction, Risk, SiteFacts
 from existing.cluster.objects import remove_kind
+from results.timers import Timers
 
 HOLD_MIN_S, SERVED_S = 90.0, 30.0  # a machine is down for at least so long, and until nothing has failed for so long
 NODE_BACK_S = 2 * Timers.boot_s  # from the end of a fault until its node is Ready
@@ -45,7 +45,9 @@ class Absence:
             facts.timers.grace.length_s - facts.timers.heartbeat.length_s + risk.eviction.toleration_s - self.return_s
         )
 
-    def select_run(self, site: OwnSite, facts: SiteFacts, risks: Sequence[Risk], down: Collection[str]) -> list[Risk]:
+    def select_run(
+        self, site: ExistingSite, facts: SiteFacts, risks: Sequence[Risk], down: Collection[str]
+    ) -> list[Risk]:
         """The risks that this fault runs. A drill waits for the eviction of a part of the site, and of no other."""
         own = {remove_kind(part.mobility.owner) for part in facts.parts if part.mobility}
         down_s, failing_s = Predictor(site, facts, {}).predict(down).lost

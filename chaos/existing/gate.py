@@ -15,17 +15,17 @@ from tempfile import TemporaryFile
 
 import psutil
 
-from certificate.output.redaction import Redactor
 from chaos.existing.eviction import Absence, list_preempted
 from chaos.planning import REFUSED, PlannedFault
-from chaos.state import MALFORMED_ERRORS
+from clients.kubeconfig import ClusterUnreadable, Item
 from common.verdict import NotTested
-from environments.site import OwnSite, SiteChaos, SiteMachine
+from environments.site import ExistingSite, SiteChaos, SiteMachine
 from existing.cluster.facts import Danger, PartKind, Risk, SiteFacts
 from existing.cluster.objects import ClusterObjects, explain_failed_reads, get_name
 from existing.cluster.risks import list_risks
 from existing.cluster.session import SiteSession
-from provisioning.clients.kubeconfig import ClusterUnreadable, Item
+from health.built import MALFORMED_ERRORS
+from results.redaction import Redactor
 
 COMMAND_TIMEOUT_S, QUOTED_MAX = 60.0, 200
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -153,7 +153,7 @@ def find_runner(machines: Sequence[SiteMachine], nodes: Sequence[Item] = ()) -> 
             yield Risk(danger=Danger.RUNNER, name=machine.name, text=text, machines=(machine.name,))
 
 
-def run_health_command(site: OwnSite) -> str:
+def run_health_command(site: ExistingSite) -> str:
     """Why `chaos.health_command` has failed, with its last line; empty if it has succeeded, or if there is none."""
     if not (command := site.chaos.health_command):
         return ""

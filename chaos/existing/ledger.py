@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from chaos.existing.front_page import connect_visitor
 from chaos.record.history import StoredItem
 from chaos.record.ledger import PREFIX
 from chaos.record.workload import EditorLogin
+from clients.wordpress import WordPressClient, WordPressError, create_error, is_confidential
+from common.errors import ActionFailed
 from existing.cluster.facts import PartKind
 from existing.cluster.pod_route import PodRoute
 from existing.cluster.session import SiteSession
-from provisioning.action import ActionFailed
-from provisioning.clients.wordpress import WordPressClient, WordPressError, create_error, is_confidential
+from health.existing_front_page import connect_visitor
 
 KINDS = {"post": "posts", "upload": "media"}  # REST's names, by the type of write
 ANY_RUN = "[0-9]{8}-"

@@ -4,15 +4,15 @@ import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from certificate.impact import Impact
-from certificate.names import WATCHED
-from certificate.output.page import RESULTS, VERDICT
-from certificate.prediction import PredictedLoss
+from certificate.output.page import RESULTS
 from chaos.evaluation.report import describe_watched
 from common.verdict import Finding, Verdict
 from existing.advice.text import wrap
 from existing.cluster.facts import SiteFacts
 from existing.cluster.weak_points import explain_dependence
+from results.impact import Impact
+from results.names import VERDICT, WATCHED
+from results.prediction import PredictedLoss
 
 HEADINGS = ("machine", "down by", "predicted", "visitors", "lost writes", "result")
 

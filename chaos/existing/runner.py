@@ -11,23 +11,16 @@ from http.client import HTTPException
 from typing import cast
 from urllib.parse import quote, urlsplit
 
-from certificate.impact import NOT_DRAINED
 from certificate.output.evidence import Evidence
-from certificate.output.redaction import Redactor
-from certificate.prediction import PredictedLoss
 from chaos.budgets import BudgetContext
 from chaos.evaluation.outages import explain_unsteady
 from chaos.existing import drills
-from chaos.existing.front_page import visit
 from chaos.existing.gate import FaultRefused, Gate
 from chaos.existing.ledger import SiteData
-from chaos.existing.state import SiteState
 from chaos.existing.watch import aim_probe, plan_watch
 from chaos.faults.drain import DRAIN, evict_pods
-from chaos.faults.selection import RoleSnapshot
 from chaos.limits import read_promised_limits
 from chaos.monitor import DrillStopped
-from chaos.part_state import HEALTHY_STATE
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record import services
 from chaos.record.history import PREDICTION, EventWriter, StoredItem
@@ -35,12 +28,19 @@ from chaos.record.logs import Events
 from chaos.record.probe import AnyProbe, ClusterProbe, ProbePlan, UrlProbe
 from chaos.record.workload import AnyWriter, PostWriter, UploadWriter, WritePlan, write_item
 from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillEngine, DrillRun, TargetFailed, WrittenData
-from chaos.state import UNREACHABLE_ERRORS
-from chaos.timers import EDITOR_TIMEOUT_S, Timers
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from existing.advice.prediction import Predictor
 from existing.cluster.session import AnySession, SiteSession
+from health.built import UNREACHABLE_ERRORS
+from health.existing import SiteState
+from health.existing_front_page import visit
+from health.part_state import HEALTHY_STATE
+from health.roles import RoleSnapshot
+from results.impact import NOT_DRAINED
+from results.prediction import PredictedLoss
+from results.redaction import Redactor
+from results.timers import EDITOR_TIMEOUT_S, Timers
 
 READ_TIMEOUT_S = 60.0  # for reading the drill's writes at its end
 REBUILD_TIMEOUT_S, REBUILD_INTERVAL_S = 900.0, 5.0  # for stores to have all copies again; chaos.settle_s may be longer

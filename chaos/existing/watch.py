@@ -6,8 +6,8 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from certificate.names import WATCHED
 from chaos.record.probe import UrlProbe
+from results.names import WATCHED
 
 INTERVAL_S, TIMEOUT_S = 1.0, 4.0
 

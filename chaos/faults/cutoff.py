@@ -6,13 +6,13 @@ from dataclasses import dataclass, field, replace
 from chaos.faults import scripts
 from chaos.faults.hosts import PERSON_TIMEOUT_S, await_last_response, explain_missing_person
 from chaos.faults.kinds import FaultKind, FaultTarget, ShellFault
+from clients.reachability import is_up
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, poll
 from environments.model import Machine
-from environments.site import SSH_PORT, SiteMachine
+from environments.site import SSH_PORT
 from environments.target import Target
 from existing.cluster.session import AnySession
-from provisioning.action import ActionFailed
-from provisioning.actions.machines import is_responding
 
 ADDRESS = "@ADDRESS@"  # of the machine
 # Family netdev sees ARP too: otherwise the machine would go on claiming a virtual address. nft applies all or nothing.
@@ -35,12 +35,6 @@ CAN_ISOLATE = (
     f"({PRINT_RULES}) | nft -c -f - >/dev/null 2>&1 || echo 'nft cannot filter its cards; that needs Linux 5.16'"
 )
 STILL_ISOLATED = "! nft list table netdev haproof >/dev/null 2>&1 || echo 'packets are still dropped'"
-
-
-def is_up(machine: Machine) -> bool:
-    """Whether a machine accepts or refuses a connection."""
-    port = machine.port if isinstance(machine, SiteMachine) else SSH_PORT
-    return is_responding(str(next(iter(machine.addresses.values()))), port)
 
 
 class IsolationFault(ShellFault):

@@ -5,17 +5,17 @@ import time
 from datetime import datetime
 from http import HTTPStatus
 
-from certificate import impact
 from chaos.faults.kinds import FaultKind, FaultTarget
 from chaos.faults.owner import Owner
+from clients.eviction import list_refusals, must_leave
+from clients.kubeconfig import ClusterReader, ClusterUnreadable, ClusterWriter, Item
+from common.errors import ActionFailed
 from environments.model import Machine
 from environments.target import Target
 from existing.cluster.disruption import list_budgets, protects
 from existing.cluster.objects import ClusterObjects, get_name, get_namespace
 from existing.cluster.session import AnySession, SiteSession
-from provisioning.action import ActionFailed
-from provisioning.clients.eviction import list_refusals, must_leave
-from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable, ClusterWriter, Item
+from results import impact
 
 MARK = "haproof/drain"  # annotation of a node that a drill has cordoned; no other node is ever uncordoned
 UNSCHEDULABLE = "node.kubernetes.io/unschedulable"  # the taint of a cordoned node

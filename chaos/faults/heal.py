@@ -15,11 +15,10 @@ from chaos.faults.healer import NOTHING, heal_now
 from chaos.faults.journal import HealFailed, Journal
 from chaos.faults.marks import Mark, MarksUnread, heal_marked, read_drains, read_marks, require_ended, spare_stopped
 from chaos.faults.site import add_tagged_vms, adopt_cluster, follow_renamed_context, open_undiscovered
-from common.errors import describe_error
-from environments.load import EnvironmentInvalid, is_own_site
+from clients.local_state import StateTooNew, base
+from common.errors import ActionFailed, describe_error
+from environments.load import EnvironmentInvalid, is_existing_site
 from existing.cluster.session import AnySession, SiteSession, open_site, recall_any
-from provisioning.action import ActionFailed
-from provisioning.target.state import StateTooNew, base
 
 UNKNOWN = "unknown whether a run on another computer has left a fault"
 
@@ -47,7 +46,7 @@ def _open(env: str) -> tuple[AnySession, EnvironmentInvalid | None]:
     try:
         session, undiscovered = recall_any(env), None
     except EnvironmentInvalid as error:
-        if not is_own_site(env):
+        if not is_existing_site(env):
             raise
         session, undiscovered = open_undiscovered(env), error
     if isinstance(session, SiteSession):

@@ -25,11 +25,11 @@ from chaos.existing.ledger import SiteData
 from chaos.faults.journal import HealFailed, Journal
 from chaos.faults.marks import heal_marked, read_marks
 from chaos.record.ledger import delete_leftovers
+from clients.local_state import EnvironmentLocked, State
 from common.command import spell
+from common.errors import ActionFailed
 from common.text import escape_line
 from existing.cluster.session import AnySession, SiteSession, recall_any
-from provisioning.action import ActionFailed
-from provisioning.target.state import EnvironmentLocked, State
 
 DONE, HEAL = "done\n", "heal\n"  # what the drill writes to the healer's standard input
 NOTHING = "no fault is pending"

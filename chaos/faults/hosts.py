@@ -9,15 +9,15 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 
+from clients.proxmox import locate_machines
+from clients.reachability import is_responding
+from clients.redfish import OFF, ON, ControllerBusy, ControllerSilent, RedfishClient, RedfishError
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from environments.target import Target, get_hosts
 from existing.cluster.session import AnySession
-from provisioning.action import ActionFailed
 from provisioning.actions.hosts import MOVE_TIMEOUT_S
-from provisioning.actions.machines import is_responding
-from provisioning.clients.proxmox import locate_machines
-from provisioning.clients.redfish import OFF, ON, ControllerBusy, ControllerSilent, RedfishClient, RedfishError
 from provisioning.session import Session
 
 PERSON_TIMEOUT_S = 900  # to walk to a host, and for its boot

@@ -13,11 +13,11 @@ from typing import Any
 from chaos.faults.cutoff import CUTOFFS
 from chaos.faults.drain import DRAIN
 from chaos.faults.kinds import KINDS, FaultKind
+from clients.proxmox import PARSE_ERRORS
 from common.errors import CommandError, describe_error
 from environments.model import Machine
 from environments.site import SiteMachine
 from existing.cluster.session import AnySession
-from provisioning.clients.proxmox import PARSE_ERRORS
 
 ROW = re.compile(rb"\[[^][]+]")
 

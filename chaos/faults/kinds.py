@@ -18,22 +18,22 @@ from kubernetes import client
 
 from chaos.faults import hosts, scripts
 from chaos.faults.selection import suggest_names
+from clients.kubernetes import REQUEST_TIMEOUT_S
+from clients.proxmox import ProxmoxClient, parse_cards
+from clients.redfish import OFF
+from clients.ssh import HostKeyChanged, Unreachable
 from common import background
-from common.errors import CommandError
+from common.errors import ActionFailed, CommandError
+from common.parallel import in_parallel
 from common.poll import DeadlineExceeded, NotYet, poll
+from environments.layout import NAME, NAMESPACE
 from environments.model import Environment, Machine
 from environments.placement import select_managed
 from environments.roles import Role
 from environments.target import Target, get_hosts
 from existing.cluster.session import AnySession, SiteSession
-from provisioning.action import ActionFailed
 from provisioning.actions.hosts import MOVE_TIMEOUT_S
-from provisioning.actions.machines import in_parallel
-from provisioning.actions.site import NAME, NAMESPACE, site_pods
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
-from provisioning.clients.proxmox import ProxmoxClient, parse_cards
-from provisioning.clients.redfish import OFF
-from provisioning.clients.ssh import HostKeyChanged, Unreachable
+from provisioning.actions.site import site_pods
 from provisioning.session import Session
 
 # A machine may still boot, or be cut off until its own timer undoes the fault.

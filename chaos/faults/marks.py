@@ -16,12 +16,12 @@ from pydantic import BaseModel, ValidationError
 from chaos.faults import drain
 from chaos.faults.journal import HealFailed, Journal, PendingHeal, takes_down, undo_faults
 from chaos.faults.owner import Owner
+from clients.local_state import EnvironmentLocked
+from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_own_vms
 from common.background import repeating
 from common.text import escape_line
 from existing.cluster.session import AnySession, SiteSession
-from provisioning.clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_own_vms
 from provisioning.target.lock import DENIED, EXPIRY_S, READERS, RENEWAL_S, RETRY_S, edit_description
-from provisioning.target.state import EnvironmentLocked
 
 LOG = logging.getLogger(__name__)
 PREFIX, RIGHT = "haproof fault ", "VM.Config.Options"

@@ -7,7 +7,7 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from provisioning.target.state import describe_user, hash_with_boot_id
+from clients.local_state import describe_user, hash_with_boot_id
 
 
 class Owner(BaseModel):

@@ -3,13 +3,13 @@
 from contextlib import suppress
 from dataclasses import replace
 
+from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterUnreadable
+from clients.local_state import State, base
+from clients.proxmox import HypervisorError, select_own_vms
 from environments.load import find_environment, load_site, require_site_files
 from environments.site import SiteMachine
 from existing.cluster.facts import SiteFacts
 from existing.cluster.session import DISCOVERY_TIMEOUT_S, SiteSession
-from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterUnreadable
-from provisioning.clients.proxmox import HypervisorError, select_own_vms
-from provisioning.target.state import State, base
 
 
 def open_undiscovered(name_or_file: str) -> SiteSession:

@@ -7,8 +7,8 @@ from chaos.budgets import BudgetContext, probed_api_budgets
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.selection import GROUPS, select_machines
 from chaos.schedule import create_drill
-from chaos.timers import Budget
 from environments.model import Machine
+from results.timers import Budget
 
 # An owner's drill has one fault, so it freezes the API server without stopping kubelet.
 _FROZEN_API = DRILLS["endpoint-api-frozen"]

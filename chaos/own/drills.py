@@ -11,7 +11,7 @@ from pathlib import Path
 from certificate.output.evidence import slug
 from chaos.drills import Drill, FaultStep
 from chaos.faults.kinds import KINDS, NoSuchFault, get_kind
-from chaos.faults.selection import CANDIDATES, GROUPS, RoleSnapshot, suggest_names
+from chaos.faults.selection import CANDIDATES, GROUPS, suggest_names
 from chaos.own.budgets import compute_own_budgets
 from chaos.own.feature import (
     WIDTH,
@@ -24,12 +24,13 @@ from chaos.own.feature import (
 )
 from chaos.own.sentences import SENTENCES, read_duration_s, read_hold_s, read_step, resembles_step
 from chaos.planning import forecast_gaps
-from environments.load import find_environment, is_own_site, load_environment
+from environments.load import find_environment, is_existing_site, load_environment
 from environments.model import Environment
 from environments.placement import place_machines
 from environments.roles import ROLES
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.cluster.session import open_site
+from health.roles import RoleSnapshot
 
 # No built-in drill or scenario begins like this, so the owner's never take their place in a folder or in the history.
 NAME_PREFIX, TITLE_PREFIX = "own-", "Own drill: "
@@ -47,12 +48,12 @@ def load_own_drills(name_or_file: str) -> list[OwnDrill]:
     """The drills of all feature files beside an environment's file; raises FeatureInvalid and EnvironmentInvalid."""
     path = find_environment(name_or_file)
     files = list_feature_files(path)
-    if files and is_own_site(name_or_file):  # only its cluster knows its machines
+    if files and is_existing_site(name_or_file):  # only its cluster knows its machines
         return read_own_drills(files, open_site(name_or_file).site)
     return read_own_drills(files, load_environment(path)) if files else []
 
 
-def read_own_drills(files: Sequence[Path], environment: Environment | OwnSite) -> list[OwnDrill]:
+def read_own_drills(files: Sequence[Path], environment: Environment | ExistingSite) -> list[OwnDrill]:
     """The drills of these files, in their order; raises FeatureInvalid for the first error."""
     by_name: dict[str, OwnDrill] = {}
     for file in files:
@@ -64,10 +65,10 @@ def read_own_drills(files: Sequence[Path], environment: Environment | OwnSite) -
     return list(by_name.values())
 
 
-def _create_drill(scenario: WrittenScenario, environment: Environment | OwnSite) -> Drill:
+def _create_drill(scenario: WrittenScenario, environment: Environment | ExistingSite) -> Drill:
     # Only what the file says.
     roles = RoleSnapshot(environment.machines, endpoint="")
-    if not isinstance(environment, OwnSite):
+    if not isinstance(environment, ExistingSite):
         roles = roles.placed(environment, place_machines(environment))
     faults: list[FaultStep] = []
     limits_s: dict[str, float] = {}

@@ -9,8 +9,8 @@ from functools import cached_property
 
 from chaos.own.feature import WIDTH, FeatureInvalid, WrittenStep
 from chaos.own.keywords import Keywords
-from chaos.services import API, DATA, EDITORS, PAGES, VISITORS
 from common.command import spell
+from results.services import API, DATA, EDITORS, PAGES, VISITORS
 
 HOLD_MIN_S, HOLD_MAX_S = 1.0, 3600.0
 UNITS_S = {"s": 1, "second": 1, "seconds": 1, "min": 60, "minute": 60, "minutes": 60}

@@ -21,11 +21,10 @@ from common.formats import Versioned
 CPU_TIME = "CPU time"  # subject of the state of this computer in records without Pressure
 CPU_TIME_TAKEN = "taken by other virtual machines"
 CLOUDFLARE, EMULATED = "Cloudflare", "emulated"  # subject and state; recorded for targets with a page cache
-PREDICTION = "prediction"  # subject of a `certificate.prediction.PredictedLoss`, as JSON
+PREDICTION = "prediction"  # subject of a `results.prediction.PredictedLoss`, as JSON
 MACHINES = "machines"  # subject of the list of machines that do not run
 OF_MACHINE, ANSWERS, SILENT = "machine/", "answers", "silent"  # prefix of a subject, and its states during a fault
 DROPPED = "dropped/"  # and the label of a fault; the state is the number of its packets, recorded after its repair
-OWNERS = "owners/"  # and an address that moves; the state names the machines that answer for it
 FROM_A_CDN = "a cache in front of the site answered"  # part of a probe's error
 WITHHELD = "Withheld: the service hangs, and the cores are full"  # error of a probe that was not sent
 NOT_MOUNTED = "the volume is not mounted here"  # error of the file probes on a node without a replica
@@ -36,7 +35,7 @@ FILE = "history.jsonl"  # written by the drill; the recording processes write fi
 FIRST_ATTEMPT = "first-attempt"  # of a repeated drill: the subject of its reason, and the subfolder with its record
 LOGS = "logs.txt"  # what the target logged while a rule was broken
 Kind = TypeVar("Kind")
-# The id of a probed service, such as `vip`; `certificate.names` has its readable name. Older records call it `layer`.
+# The id of a probed service, such as `vip`; `results.names` has its readable name. Older records call it `layer`.
 ServiceId = Annotated[str, Field(validation_alias=AliasChoices("service", "layer"))]
 # What a writer writes: `row`, `post`, `upload`, `update` or `order`. Older records call it `sort`.
 ItemType = Annotated[str, Field(validation_alias=AliasChoices("item_type", "sort"))]

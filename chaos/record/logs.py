@@ -6,13 +6,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from certificate.output.redaction import Redactor
 from chaos.record.history import LOGS
-from chaos.state import MALFORMED_ERRORS, UNREACHABLE_ERRORS
 from common import background
 from common.quotes import shorten
 from environments.model import Machine
 from existing.cluster.session import AnySession
+from health.built import MALFORMED_ERRORS, UNREACHABLE_ERRORS
+from results.redaction import Redactor
 
 BEFORE_S, AFTER_S = 15.0, 10.0  # a cause comes before the failure, and may be logged after it
 TIMEOUT_S, LINES_MAX = 30.0, 100

@@ -13,10 +13,10 @@ from functools import partial
 from pathlib import Path
 
 from chaos.record.history import Pressure
+from clients.ssh import Unreachable
 from common import background
 from common.core_speed import measure_core_speed
 from existing.cluster.session import AnySession
-from provisioning.clients.ssh import Unreachable
 
 INTERVAL_S, RECONNECT_S = 2.0, 6.0
 LOGIN_INTERVAL_S = 0.2  # logins to all machines at once would delay the first probes on a small computer

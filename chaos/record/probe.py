@@ -296,7 +296,7 @@ class ClusterProbe(ServiceProbe):
     @cached_property
     def _read(self) -> Callable[[], object]:
         # Not at the top: the import takes a second that other drills need not spend.
-        from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader  # noqa: PLC0415
+        from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader  # noqa: PLC0415
 
         return partial(ClusterReader(self.kubeconfig, self.context, self.folder, self.timeout_s).read, SYSTEM_NAMESPACE)
 

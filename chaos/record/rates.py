@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from chaos.record.pace import IDLE_CORES_BY_RATE, LOWEST_RATE, START_RATE, PacePlan
 from chaos.record.pressure import Reading, is_one_kernel, read_this_computer
 from chaos.record.shoppers import ORDER_INTERVAL_S, SHOPPERS
+from common.errors import ActionFailed
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.session import Session
 
 RATES = "rates"  # subject of the reason for a drill's rates

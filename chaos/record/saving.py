@@ -17,8 +17,8 @@ from pymysql.constants import ER
 
 from chaos.record.history import SaveResult
 from chaos.record.sql import SiteDatabase
-from chaos.timers import EDITOR_TIMEOUT_S
 from provisioning.durability.clock import Clock
+from results.timers import EDITOR_TIMEOUT_S
 
 IDLE_S = 0.05
 NO_CLOCK = (ER.DBACCESS_DENIED_ERROR, ER.TABLEACCESS_DENIED_ERROR, ER.BAD_DB_ERROR, ER.NO_SUCH_TABLE)

@@ -9,13 +9,9 @@ from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S
-from chaos.faults.selection import RoleSnapshot
-from chaos.nas import NFS_PORT
 from chaos.record.browser import list_files
 from chaos.record.history import NOT_MOUNTED
 from chaos.record.ledger import DrillData
-from chaos.record.login import build_login
 from chaos.record.probe import (
     AnyProbe,
     ApiProbe,
@@ -31,20 +27,25 @@ from chaos.record.rates import Rates
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
 from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWriter, WritePlan
-from chaos.services import ORIGIN, PAGES, PUBLIC_LONG_TIMEOUT, READER_OF
-from chaos.state import TargetState
-from chaos.timers import EDITOR_TIMEOUT_S
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.probe_login import build_login
+from clients.ssh import Shell
 from common.own_pages import find_own_pages
 from common.page import Listing, explain_incomplete_page, find_passages
 from common.poll import DeadlineExceeded, NotYet, poll
+from environments.layout import LABELS
 from environments.model import Environment, Machine
 from environments.roles import Role
+from health.built import TargetState
+from health.nas import NFS_PORT
+from health.roles import RoleSnapshot
 from provisioning.actions.ndb import NdbCluster
-from provisioning.actions.site import LABELS, VOLUME
+from provisioning.actions.site import VOLUME
 from provisioning.actions.sql_node import PORT as SQL_PORT
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from provisioning.clients.ssh import Shell
 from provisioning.nas.jobs import AS_SITE
+from results.services import ORIGIN, PAGES, PUBLIC_LONG_TIMEOUT, READER_OF
+from results.timers import EDITOR_TIMEOUT_S
+from results.tolerances import PAGE_RESPONSE_MAX_S
 
 # A small PHP file: a complete page takes 60 ms of processor time, too much for 20 probes a second. But the small file
 # needs no database, so whole pages are requested as well, once a second.

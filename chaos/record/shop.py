@@ -9,9 +9,10 @@ from urllib.parse import urlsplit
 
 from chaos.record.history import ORDER, SCARCE, SCARCE_STOCK, StoredItem
 from chaos.record.shoppers import MAIL_DOMAIN, Shoppers, digest_order
-from provisioning.action import ActionFailed
-from provisioning.actions.site import NAMESPACE, site_pods
-from provisioning.clients.pods import execute
+from clients.pods import execute
+from common.errors import ActionFailed
+from environments.layout import NAMESPACE
+from provisioning.actions.site import site_pods
 from provisioning.nas.jobs import AS_SITE
 from provisioning.php import read_code
 from provisioning.session import Session

@@ -16,8 +16,8 @@ from chaos.record.browser import HEADERS, list_files
 from chaos.record.checkout import NotOrdered, Step, fill_cart
 from chaos.record.editor_ports import use_editor_ports
 from chaos.record.history import ORDER, SCARCE, SCARCE_STOCK, WriteResult
-from chaos.timers import EDITOR_TIMEOUT_S
-from provisioning.clients.public import PublicHost
+from clients.public import PublicHost
+from results.timers import EDITOR_TIMEOUT_S
 
 SHOPPERS = 3
 ORDER_INTERVAL_S, RETRY_AFTER_S = 6.0, 1.0

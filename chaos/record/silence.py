@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from chaos.record.history import ANSWERS, OF_MACHINE, SILENT, StateChange
+from clients.reachability import is_responding
 from common import background
 from environments.model import Machine
 from environments.site import SSH_PORT, SiteMachine
 from environments.target import Target
-from provisioning.actions.machines import is_responding
 
 
 def ask_machines(environment: Target, machines: Sequence[Machine]) -> list[StateChange]:

@@ -14,7 +14,7 @@ from typing import Annotated, Any
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
 from chaos.record.history import UPDATE, ReadResult, WriteResult
-from provisioning.clients.wordpress import WordPressClient, WordPressError
+from clients.wordpress import WordPressClient, WordPressError
 
 TIMEOUT_S = 5.0
 FindClient = Callable[[], WordPressClient | None]  # that of the last login, if there was one

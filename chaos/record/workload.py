@@ -26,9 +26,9 @@ from chaos.record.saving import RowSaver
 from chaos.record.shoppers import SHOPPERS, Shoppers
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
+from clients.private_route import SshRoute
+from clients.wordpress import SiteFailed, WordPressClient, WordPressError, png
 from existing.cluster.pod_route import PodRoute
-from provisioning.clients.private_route import SshRoute
-from provisioning.clients.wordpress import SiteFailed, WordPressClient, WordPressError, png
 
 PAYLOAD_BYTES = 200  # random content of each item
 

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from certificate.prediction import PredictedLoss
 from common.text import limit_list
 from existing.cluster.facts import Timer
 from existing.rules import Rule
+from results.prediction import PredictedLoss
 
 UNKNOWNS_MAX = 4  # in the text of one prediction
 NEW_LEADER = "new leader of the controllers"

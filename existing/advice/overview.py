@@ -9,8 +9,9 @@ from urllib.parse import urlsplit
 
 from pydantic import ValidationError
 
+from clients.kubeconfig import ClusterReader
 from common.text import limit_list
-from environments.site import OwnSite, SiteMachine
+from environments.site import ExistingSite, SiteMachine
 from existing.advice.columns import Column, list_columns
 from existing.advice.effects import Prediction
 from existing.advice.prediction import Predictor
@@ -24,7 +25,6 @@ from existing.cluster.machines import SiteUnclear, list_machines
 from existing.cluster.objects import ClusterObjects, explain_failed_reads, remove_kind
 from existing.cluster.scheduling.nodes import list_down_nodes
 from existing.cluster.tunnels import list_tunnels
-from provisioning.clients.kubeconfig import ClusterReader
 
 NAME = "home"  # of the file that tests one application further
 NO_HOST = "http://unnamed.invalid"  # for a route whose host is a pattern that no URL can have
@@ -171,12 +171,12 @@ def _survey(
     return replace(row, remedies=adviser.list_site_remedies(), questions=adviser.list_questions()), adviser
 
 
-def _create_site(kubeconfig: Path, reader: ClusterReader, url: str) -> OwnSite:
+def _create_site(kubeconfig: Path, reader: ClusterReader, url: str) -> ExistingSite:
     values = {"name": NAME, "kubeconfig": str(kubeconfig), "context": reader.context_name or None}
     try:
-        return OwnSite.model_validate({**values, "site": {"url": url}})
+        return ExistingSite.model_validate({**values, "site": {"url": url}})
     except ValidationError:
-        return OwnSite.model_validate({**values, "site": {"url": NO_HOST}})
+        return ExistingSite.model_validate({**values, "site": {"url": NO_HOST}})
 
 
 def _list_unexamined(objects: ClusterObjects) -> Iterator[str]:

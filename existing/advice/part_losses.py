@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from chaos.timers import Timers
 from existing.advice.effects import NEW_LEADER, Effect, Prediction, Terms
 from existing.cluster.facts import Mobility, Need, Part, PartKind, SiteFacts, Start, Takeover, Tie, Timer, Unknown
 from existing.cluster.scheduling.fates import Fate
 from existing.rules import Rule
+from results.timers import Timers
 
 ELECTION_S = 4.0  # a candidate's next attempt to get the lease, and the start of its controllers
 RULES_S = 1.0  # until every node has the new endpoints

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.advice.effects import Effect
 from existing.cluster.facts import Distance, Remedy, SiteFacts
 from existing.cluster.kubectl import build_kubectl
@@ -48,7 +48,7 @@ def measure_distance(facts: SiteFacts, name: str) -> Distance:
     return Distance.OWN if name.partition("/")[0] == facts.workload.name.partition("/")[0] else Distance.SHARED
 
 
-def mend_placement(site: OwnSite, facts: SiteFacts, outages: Mapping[str, tuple[str, Effect]]) -> Iterator[Remedy]:
+def mend_placement(site: ExistingSite, facts: SiteFacts, outages: Mapping[str, tuple[str, Effect]]) -> Iterator[Remedy]:
     """`outages` has the worst effect of each part, after its machine."""
     for part in (one for one in facts.parts if one.name in outages and one.mobility):
         machine, effect = outages[part.name]

@@ -8,14 +8,14 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from urllib.parse import urlsplit
 
-from chaos.timers import Timers, suspicion_s
-from environments.site import OTHER, OwnSite
+from environments.site import OTHER, ExistingSite
 from existing.advice.effects import NEW_LEADER, Effect, Prediction, Terms
 from existing.advice.part_losses import PartLosses
 from existing.cluster.facts import Announcement, PartKind, SiteFacts, Takeover, Timer, Unknown
 from existing.cluster.neighbours import find_holders
 from existing.cluster.weak_points import group_by_host
 from existing.rules import Rule
+from results.timers import Timers, suspicion_s
 
 DETACH_S = 360.0  # from the end of a Pod until Kubernetes detaches its volume by force (kubernetes/kubernetes#28671)
 VRRP_S = 3.6  # keepalived's defaults: three missed advertisements and the skew (RFC 5798, section 6.1)
@@ -25,12 +25,12 @@ VRRP_S = 3.6  # keepalived's defaults: three missed advertisements and the skew 
 class Predictor:
     """`holders` has the machine that has the site's address, or one of `virtual_addresses`, now."""
 
-    site: OwnSite
+    site: ExistingSite
     facts: SiteFacts
     holders: Mapping[str, str]
 
     @classmethod
-    def of(cls, site: OwnSite, facts: SiteFacts) -> "Predictor":
+    def of(cls, site: ExistingSite, facts: SiteFacts) -> "Predictor":
         """Call it after a visit of the site."""
         return cls(site, facts, find_holders({_get_host(site), *site.virtual_addresses}, facts.machines))
 
@@ -209,5 +209,5 @@ class Predictor:
         return doubts + [f"a failover of the {part.kind} {part.address}" for part in outside]
 
 
-def _get_host(site: OwnSite) -> str:
+def _get_host(site: ExistingSite) -> str:
     return urlsplit(site.site.base).hostname or ""

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.annotations import ADDRESS_NODES, split_words
 from existing.cluster.facts import Announcement, Takeover, Timer
 from existing.cluster.objects import (
@@ -18,7 +19,6 @@ from existing.cluster.objects import (
 )
 from existing.cluster.timing import read_leases
 from existing.rules import Rule
-from provisioning.clients.kubeconfig import Item
 
 RENEWAL_S = 2.0  # from the end of a lease until another node has it
 UNKNOWN_MOVE = Takeover(rule=Rule.NO_TIME)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from urllib.parse import urlsplit
 
+from clients.kubeconfig import Item
 from existing.cluster.addresses import is_exposed
 from existing.cluster.objects import (
     ClusterObjects,
@@ -19,7 +20,6 @@ from existing.cluster.references import list_named_services
 from existing.cluster.routes import list_published_workloads, list_routes
 from existing.cluster.tunnels import list_tunnels
 from existing.cluster.volumes import index_claim_users
-from provisioning.clients.kubeconfig import Item
 
 WEB_PORTS = {80: "http", 443: "https"}
 

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.annotations import MEMBERS_NEEDED
 from existing.cluster.facts import Part, PartKind, Question
 from existing.cluster.objects import (
@@ -36,7 +37,6 @@ from existing.cluster.references import (
 )
 from existing.cluster.releases import get_release
 from existing.cluster.volumes import list_volumes
-from provisioning.clients.kubeconfig import Item
 
 DEFAULT_HOST = "mysql"  # of the official image
 LOOPBACK = ("localhost", "127.0.0.1", "::1")

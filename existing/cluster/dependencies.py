@@ -7,6 +7,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from itertools import chain
 
+from clients.kubeconfig import Item
 from common.text import escape_line, limit_list
 from existing.cluster.annotations import NEEDS, read_words
 from existing.cluster.database import add_server
@@ -33,7 +34,6 @@ from existing.cluster.references import (
 from existing.cluster.releases import belongs_to_another, has_application, is_same_release
 from existing.cluster.routes import index_routes, list_published_workloads
 from existing.cluster.volumes import list_volumes
-from provisioning.clients.kubeconfig import Item
 
 CACHE_PORTS = {6379, 26379, 11211, 5672, 4222, 1883, 9092}  # Redis, Sentinel, memcached, AMQP, NATS, MQTT, Kafka
 CLIENTS = (PartKind.WORKLOAD, PartKind.DATABASE_PROXY, PartKind.DATABASE, PartKind.SERVICE, PartKind.STORAGE)

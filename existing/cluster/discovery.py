@@ -4,8 +4,10 @@ import re
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
+from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, Item
+from clients.proxmox import ProxmoxClient
 from environments.roles import Role
-from environments.site import KEY, OwnSite, SiteMachine
+from environments.site import KEY, ExistingSite, SiteMachine
 from existing.cluster.applications import find_routed_workloads, list_applications
 from existing.cluster.database import LOOPBACK, add_database, find_database_host, is_voting, read_database_host
 from existing.cluster.dependencies import Dependencies, is_address
@@ -38,14 +40,12 @@ from existing.cluster.scheduling.nodes import TOLERATION_S, list_down_nodes, rea
 from existing.cluster.scheduling.rescheduler import create_rescheduler
 from existing.cluster.timing import read_timers
 from existing.cluster.volumes import read_volume
-from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, Item
-from provisioning.clients.proxmox import ProxmoxClient
 
 LISTED_MAX = 5  # workloads in an error
 SIGNS_OF_WORDPRESS = r"wordpress|wp-content|\bWP_(HOME|ENV|SITEURL)\b"
 
 
-def discover(site: OwnSite, cluster: ClusterReader, hypervisor: ProxmoxClient | None) -> SiteFacts:
+def discover(site: ExistingSite, cluster: ClusterReader, hypervisor: ProxmoxClient | None) -> SiteFacts:
     """Read the site; raises SiteUnclear, ClusterUnreadable and HypervisorError."""
     identity, objects = cluster.read(SYSTEM_NAMESPACE)["metadata"]["uid"], ClusterObjects(cluster)
     machines = list_machines(site, objects.nodes)
@@ -66,7 +66,7 @@ def discover(site: OwnSite, cluster: ClusterReader, hypervisor: ProxmoxClient | 
 
 
 def describe_workload(
-    objects: ClusterObjects, site: OwnSite, name: str, machines: Sequence[SiteMachine], *, is_given: bool = True
+    objects: ClusterObjects, site: ExistingSite, name: str, machines: Sequence[SiteMachine], *, is_given: bool = True
 ) -> SiteFacts:
     """The parts of the site whose workload is `name`, without its risks. `is_given`: the owner has named its URL."""
     pods = objects.groups.get(name, [])
@@ -130,7 +130,7 @@ def describe_workload(
     return facts.model_copy(update={"unknowns": tuple(unknowns)})
 
 
-def _is_wordpress(site: OwnSite, template: Item) -> bool:
+def _is_wordpress(site: ExistingSite, template: Item) -> bool:
     has_signs = site.site.workload and mentions(template, SIGNS_OF_WORDPRESS)
     return bool(site.site.user or runs(template, WORDPRESS) or has_signs)
 
@@ -187,7 +187,7 @@ def _add_control_plane(collector: PartCollector, machines: Sequence[SiteMachine]
         collector.link(api, collector.add(api.model_copy(update=store)))
 
 
-def _choose_workload(site: OwnSite, objects: ClusterObjects) -> str:
+def _choose_workload(site: ExistingSite, objects: ClusterObjects) -> str:
     """The one of the file; or that behind the route of its URL; or the only WordPress."""
     if site.site.workload in objects.workloads:
         return str(site.site.workload)
@@ -215,6 +215,6 @@ def _choose_workload(site: OwnSite, objects: ClusterObjects) -> str:
     raise SiteUnclear("site.workload", f"{problem}; add a line that names the site's{', such as' * bool(lines)}", lines)
 
 
-def _may_hide_wordpress(site: OwnSite, objects: ClusterObjects, workload: str) -> bool:
+def _may_hide_wordpress(site: ExistingSite, objects: ClusterObjects, workload: str) -> bool:
     """A web server may have the name of its backend in its image."""
     return bool(site.site.user) or any(has_image(pod, PROXIES) for pod in objects.groups.get(workload, [])[:1])

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import (
     ClusterObjects,
     get_labels,
@@ -14,7 +15,6 @@ from existing.cluster.objects import (
     selects,
 )
 from existing.cluster.volumes import is_on_one_node, list_persistent_volumes
-from provisioning.clients.kubeconfig import Item
 
 
 def list_budgets(objects: ClusterObjects) -> list[Item]:

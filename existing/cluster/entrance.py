@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
+from clients.kubeconfig import Item
 from existing.cluster.addresses import is_exposed, list_announcements, list_exposed_workloads
 from existing.cluster.annotations import ADDRESS_NODES
 from existing.cluster.database import add_server
@@ -14,7 +15,6 @@ from existing.cluster.references import index_clients, list_named_services
 from existing.cluster.routes import CONTROLLERS, WebRoute, index_routes, list_published_workloads
 from existing.cluster.tunnels import Tunnel, list_tunnels
 from existing.cluster.volumes import index_claim_users
-from provisioning.clients.kubeconfig import Item
 
 
 class Entrance:

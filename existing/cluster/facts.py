@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field, SkipValidation, model_validat
 
 from common.formats import Versioned
 from environments.roles import Role
-from environments.site import OwnSite, SiteMachine
+from environments.site import ExistingSite, SiteMachine
 from existing.cluster.scheduling.fates import Scheduler
 from existing.rules import Rule
 
@@ -407,7 +407,7 @@ class SiteFacts(Fact, Versioned):
         """The context and the server, for a message."""
         return " at ".join(filter(None, (self.context, self.server))) or "not recorded"
 
-    def pin_context(self, site: OwnSite) -> OwnSite:
+    def pin_context(self, site: ExistingSite) -> ExistingSite:
         """The site with the context of these facts, whatever the kubeconfig's current one is by now."""
         return site.model_copy(update={"context": site.context or self.context or None})
 

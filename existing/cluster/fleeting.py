@@ -4,7 +4,8 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 
-from environments.site import OwnSite
+from clients.kubeconfig import Item
+from environments.site import ExistingSite
 from existing.cluster.annotations import DISPOSABLE_VOLUMES, read_words
 from existing.cluster.disruption import is_drained
 from existing.cluster.facts import Danger, Eviction, Risk
@@ -20,7 +21,6 @@ from existing.cluster.products.programs import (
 )
 from existing.cluster.scheduling.nodes import read_toleration_s
 from existing.cluster.volumes import LASTING, get_source, read_volume
-from provisioning.clients.kubeconfig import Item
 
 LAYOUT = ("containers", "initContainers", "volumes", "tolerations", "nodeSelector", "affinity")
 OTHER_FILES = re.compile(r"backup|dump|\blogs?\b|initdb|^/etc/|^/tmp|cache|plugins|themes")
@@ -30,7 +30,9 @@ SCRATCH = re.compile(
 SCRATCH_NAME = re.compile(r"(^|-)(te?mp|tmpfs|cache|scratch|logs?|sockets?|work(ing)?-?dir|conf-dir)(-dir|-volume)?$")
 
 
-def list_fleeting_data(objects: ClusterObjects, site: OwnSite, workload: str, *, is_wordpress: bool) -> Iterator[Risk]:
+def list_fleeting_data(
+    objects: ClusterObjects, site: ExistingSite, workload: str, *, is_wordpress: bool
+) -> Iterator[Risk]:
     """Of all applications; `workload` is the site's. For the same Pods, a later risk is the greater one."""
     members = set(map(id, etcd.list_pods(objects)))
     for owner, pods in objects.groups.items():

@@ -4,12 +4,12 @@ import json
 import shlex
 from collections.abc import Mapping, Sequence
 
-from environments.site import OwnSite
+from environments.site import ExistingSite
 
 WIDTH = 73  # without the indentation in a terminal, the sign of a comment, and the backslash
 
 
-def build_kubectl(site: OwnSite, *words: str) -> str:
+def build_kubectl(site: ExistingSite, *words: str) -> str:
     """A command for the site's own cluster, whatever the shell's current context is."""
     login = [f"--kubeconfig={site.kubeconfig_file}", *([f"--context={site.context}"] if site.context else [])]
     lines = ["kubectl"]
@@ -21,7 +21,7 @@ def build_kubectl(site: OwnSite, *words: str) -> str:
 
 
 def build_patch(
-    site: OwnSite, name: str, patch: Mapping[str, object], kind: str = "strategic", options: Sequence[str] = ()
+    site: ExistingSite, name: str, patch: Mapping[str, object], kind: str = "strategic", options: Sequence[str] = ()
 ) -> str:
     """`kubectl patch` for `NAMESPACE/KIND/NAME`, or for `/KIND/NAME` without a namespace."""
     namespace, _, resource = name.partition("/")

@@ -6,12 +6,12 @@ from contextlib import suppress
 from ipaddress import IPv4Address
 from uuid import UUID
 
+from clients.kubeconfig import Item
+from clients.proxmox import HypervisorError, ProxmoxClient, Vm
+from clients.proxmox_ha import STARTED, HaManager
 from environments.roles import Role
-from environments.site import OTHER, OwnSite, SiteMachine
+from environments.site import OTHER, ExistingSite, SiteMachine
 from existing.cluster.objects import CONTROL_PLANE_LABELS, get_labels
-from provisioning.clients.kubeconfig import Item
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient, Vm
-from provisioning.clients.proxmox_ha import STARTED, HaManager
 
 SMBIOS_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 KUBELET_PORT = 10250
@@ -25,7 +25,7 @@ class SiteUnclear(Exception):
         self.key, self.message, self.lines = key, message, tuple(lines)
 
 
-def list_machines(site: OwnSite, nodes: Sequence[Item], *, needs_addresses: bool = True) -> list[SiteMachine]:
+def list_machines(site: ExistingSite, nodes: Sequence[Item], *, needs_addresses: bool = True) -> list[SiteMachine]:
     """Control-plane nodes, workers, and `other_machines`; raises SiteUnclear."""
     machines = []
     for node in nodes:
@@ -48,7 +48,7 @@ def list_machines(site: OwnSite, nodes: Sequence[Item], *, needs_addresses: bool
 
 
 def match_vms(
-    site: OwnSite, machines: Sequence[SiteMachine], uuids: Mapping[str, str], hypervisor: ProxmoxClient
+    site: ExistingSite, machines: Sequence[SiteMachine], uuids: Mapping[str, str], hypervisor: ProxmoxClient
 ) -> list[SiteMachine]:
     """A machine is the VM with its SMBIOS UUID; without a UUID, the one with its name. Only VMs with the tag count.
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.database import add_server
 from existing.cluster.dependencies import Dependencies
 from existing.cluster.facts import Need, Part, PartKind
@@ -15,7 +16,6 @@ from existing.cluster.objects import (
 )
 from existing.cluster.parts import PartCollector
 from existing.cluster.routes import index_routes
-from provisioning.clients.kubeconfig import Item
 
 API = "/v2/"  # the path of a registry
 

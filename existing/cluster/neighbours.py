@@ -6,9 +6,9 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from clients.reachability import is_responding
 from common import background
 from environments.site import SiteMachine
-from provisioning.actions.machines import is_responding
 
 TABLE = Path("/proc/thread-self/net/arp")
 COMPLETE = 0x2  # ATF_COM

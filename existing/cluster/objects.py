@@ -8,7 +8,7 @@ from functools import cached_property, wraps
 from http import HTTPStatus
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable, Item
+from clients.kubeconfig import ClusterReader, ClusterUnreadable, Item
 
 WORKLOAD_KINDS = ("deployment", "statefulset", "daemonset")
 MICROK8S_SERVER = "node.kubernetes.io/microk8s-controlplane"

@@ -2,6 +2,7 @@
 
 import re
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Ownership
 from existing.cluster.objects import (
     ClusterObjects,
@@ -13,7 +14,6 @@ from existing.cluster.objects import (
     once_per_cluster,
 )
 from existing.cluster.routes import GATEWAY_LABELS, GATEWAYS
-from provisioning.clients.kubeconfig import Item
 
 FLUX, ARGO = "kustomize.toolkit.fluxcd.io/name", "argocd.argoproj.io/tracking-id"
 INSTALLERS = ("", "helm", "kustomize", "kubectl", "terraform")  # values of managed-by that do not watch the object

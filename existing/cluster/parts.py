@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.addresses import is_exposed
 from existing.cluster.annotations import read_members_needed
 from existing.cluster.facts import Part, PartKind, Question, Unknown, Volume
@@ -11,7 +12,6 @@ from existing.cluster.products.storage import find_product, read_takeover
 from existing.cluster.routes import index_routes
 from existing.cluster.timing import read_mobility
 from existing.cluster.volumes import list_volumes
-from provisioning.clients.kubeconfig import Item
 
 
 class PartCollector:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from existing.cluster.facts import Mobility, Part, PartKind, Remedy, SiteFacts, Volume
 from existing.cluster.kubectl import build_patch
 from existing.cluster.objects import remove_kind
@@ -16,7 +16,7 @@ RECREATE = {"strategy": {"type": "Recreate", "rollingUpdate": None}}
 class Patcher:
     """For the parts of one site."""
 
-    site: OwnSite
+    site: ExistingSite
     facts: SiteFacts
 
     def list_single_writer_volumes(self, part: Part) -> list[Volume]:

@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator
 
-from environments.site import OwnSite
+from clients.kubeconfig import Item
+from environments.site import ExistingSite
 from existing.cluster.addresses import read_l2_lease
 from existing.cluster.disruption import is_lifted_by_operator, list_budgets
 from existing.cluster.facts import PartKind, Remedy, SiteFacts
@@ -10,12 +11,11 @@ from existing.cluster.kubectl import build_patch
 from existing.cluster.objects import ClusterObjects, get_name, has_image
 from existing.cluster.parts import PartCollector
 from existing.cluster.patches import Patcher
-from provisioning.clients.kubeconfig import Item
 
 FLANNEL = "/run/flannel"
 
 
-def list_pitfalls(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> tuple[Remedy, ...]:
+def list_pitfalls(objects: ClusterObjects, site: ExistingSite, facts: SiteFacts) -> tuple[Remedy, ...]:
     """Each with its remedy."""
     speakers = {owner: pods[0] for owner, pods in objects.groups.items() if has_image(pods[0], "metallb.speaker")}
     patcher = Patcher(site, facts)
@@ -29,7 +29,7 @@ def list_pitfalls(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> t
     return tuple(filter(None, remedies))
 
 
-def _check_mounts(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> Iterator[Remedy]:
+def _check_mounts(objects: ClusterObjects, site: ExistingSite, facts: SiteFacts) -> Iterator[Remedy]:
     volumes = [one for one in facts.workload.volumes if facts.is_wordpress and not one.is_read_only]
     for volume in (one for one in volumes if one.server and one.protocol == "NFS" and one.bound_to):
         spec = objects.find("v1", "persistentvolumes", volume.bound_to).get("spec", {})
@@ -43,7 +43,7 @@ def _check_mounts(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> I
             )
 
 
-def _check_budgets(objects: ClusterObjects, site: OwnSite) -> Iterator[Remedy]:
+def _check_budgets(objects: ClusterObjects, site: ExistingSite) -> Iterator[Remedy]:
     for budget in list_budgets(objects):
         status, name = budget.get("status", {}), get_name(budget)
         is_managed = budget["metadata"].get("ownerReferences") or is_lifted_by_operator(budget)
@@ -57,7 +57,7 @@ def _check_budgets(objects: ClusterObjects, site: OwnSite) -> Iterator[Remedy]:
             )
 
 
-def _check_traffic_policy(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> Iterator[Remedy]:
+def _check_traffic_policy(objects: ClusterObjects, site: ExistingSite, facts: SiteFacts) -> Iterator[Remedy]:
     """Cilium also announces from a node without a Pod, which then drops all requests (cilium/cilium#27800)."""
     owners = (part.mobility.owner for part in facts.parts if part.mobility)
     for name in dict.fromkeys(name for owner in owners for name in objects.services_of.get(owner, [])):

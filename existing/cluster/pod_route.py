@@ -9,10 +9,10 @@ from pathlib import Path
 import requests
 from pydantic import BaseModel
 
+from clients.kubeconfig import ClusterReader, ClusterUnreadable
+from clients.private_route import NoRoute
+from clients.wordpress import WordPressClient, is_confidential
 from existing.cluster.objects import get_namespace, is_alive, is_ready, select_pods
-from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable
-from provisioning.clients.private_route import NoRoute
-from provisioning.clients.wordpress import WordPressClient, is_confidential
 
 USUAL_PORTS = (80, 8080)  # a Pod need not declare its ports
 PROBE_TIMEOUT_S = 5

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import (
     ClusterObjects,
     get_name,
@@ -14,7 +15,6 @@ from existing.cluster.objects import (
     once_per_cluster,
     remove_kind,
 )
-from provisioning.clients.kubeconfig import Item
 
 HOST = re.compile(r"(?<![\w.-])(?<![^/\n]/)(?<!^/)[a-z0-9][a-z0-9.-]*(?![\w.-])", re.MULTILINE)
 INJECTED = re.compile(r"\b([A-Z0-9_]+)_SERVICE_HOST\b")  # kubelet sets this variable for each Service

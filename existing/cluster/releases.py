@@ -1,10 +1,10 @@
 """Which workloads belong to one application: by the labels of their release, or else by their namespace."""
 
+from clients.kubeconfig import Item
 from existing.cluster.addresses import list_exposed_workloads
 from existing.cluster.objects import ClusterObjects, get_labels, get_namespace, get_owner, once_per_cluster
 from existing.cluster.products.programs import is_store
 from existing.cluster.routes import list_published_workloads, list_routes
-from provisioning.clients.kubeconfig import Item
 
 LABELS = ("app.kubernetes.io/instance", "release", "app.kubernetes.io/part-of")
 

@@ -3,7 +3,8 @@
 import re
 from collections.abc import Iterator
 
-from environments.site import OwnSite
+from clients.kubeconfig import Item
+from environments.site import ExistingSite
 from existing.cluster.facts import Danger, PartKind, Risk, SiteFacts
 from existing.cluster.fleeting import list_fleeting_data
 from existing.cluster.objects import (
@@ -21,12 +22,11 @@ from existing.cluster.products import etcd, operators
 from existing.cluster.products.programs import STORES, recognise
 from existing.cluster.products.storage import PRODUCTS, find_product
 from existing.cluster.volumes import LASTING, list_volumes
-from provisioning.clients.kubeconfig import Item
 
 STORAGE_NAMES = r"longhorn\w*|rook|ceph|openebs|mayastor|piraeus|linstor|gluster\w*|kadalu|portworx|seaweedfs"
 
 
-def list_risks(objects: ClusterObjects, site: OwnSite, facts: SiteFacts) -> tuple[Risk, ...]:
+def list_risks(objects: ClusterObjects, site: ExistingSite, facts: SiteFacts) -> tuple[Risk, ...]:
     """As they are in `objects`, each once, and with those that the file accepts; raises ClusterUnreadable."""
     risks = (
         *list_fleeting_data(objects, site, facts.workload.name, is_wordpress=facts.is_wordpress),
@@ -77,7 +77,7 @@ def _list_storage_risks(objects: ClusterObjects) -> Iterator[Risk]:
             yield Risk.unseen(volume.driver or f"the volume {volume.name}", "haproof does not know this storage")
 
 
-def _list_outside_stores(site: OwnSite, facts: SiteFacts) -> Iterator[Risk]:
+def _list_outside_stores(site: ExistingSite, facts: SiteFacts) -> Iterator[Risk]:
     """The site's stores that its machines may replicate, unknown to Kubernetes."""
     for part in facts.parts:
         is_database = part.kind is PartKind.DATABASE

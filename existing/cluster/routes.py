@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import (
     ClusterObjects,
     get_annotations,
@@ -18,7 +19,6 @@ from existing.cluster.objects import (
     once_per_cluster,
     remove_port,
 )
-from provisioning.clients.kubeconfig import Item
 
 NETWORKING, GATEWAYS = "networking.k8s.io/v1", "gateway.networking.k8s.io/v1"
 GATEWAY_LABELS = ("gateway.networking.k8s.io/gateway-name", "gateway.envoyproxy.io/owning-gateway-name")

@@ -11,20 +11,20 @@ from tempfile import NamedTemporaryFile
 
 from pydantic import ValidationError
 
+from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, ClusterUnreadable, ClusterWriter
+from clients.local_state import State, base
+from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
+from clients.ssh import NO_LOGIN, Shell, Unreachable
 from common.command import spell
 from common.errors import naming_path
 from common.provider_interface import import_provider
-from environments.load import EnvironmentInvalid, find_environment, is_own_site, load_site, require_site_files
-from environments.site import KEY, OwnSite
+from environments.load import EnvironmentInvalid, find_environment, is_existing_site, load_site, require_site_files
+from environments.site import KEY, ExistingSite
 from environments.validation import InvalidSetting
 from existing.cluster.discovery import discover
 from existing.cluster.facts import SiteFacts
 from existing.cluster.machines import SiteUnclear
-from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, ClusterUnreadable, ClusterWriter
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
-from provisioning.clients.ssh import NO_LOGIN, Shell, Unreachable
 from provisioning.session import Session, open_session
-from provisioning.target.state import State, base
 
 DISCOVERY_TIMEOUT_S = 15.0  # of each request
 ORIGIN = "origin"  # a file in the state of a cluster, with its context and server
@@ -39,19 +39,19 @@ class SiteSession:
     `mismatch` says so, and nothing may be changed. A measurement turns `repeats_reads` off.
     """
 
-    environment: OwnSite
+    environment: ExistingSite
     state: State
     limit_s: float | None = None
     read_only: bool = False
     restored: None = None
-    site: OwnSite = field(kw_only=True)
+    site: ExistingSite = field(kw_only=True)
     facts: SiteFacts = field(kw_only=True)
     drilled: set[str] = field(default_factory=set, kw_only=True, compare=False)
     mismatch: str = field(default="", kw_only=True)
     repeats_reads: bool = field(default=True, kw_only=True)
 
     @classmethod
-    def of(cls, site: OwnSite, facts: SiteFacts) -> "SiteSession":
+    def of(cls, site: ExistingSite, facts: SiteFacts) -> "SiteSession":
         """The session of a site with these parts."""
         site = site.with_machines(facts.machines)
         if not (facts.is_wordpress or site.site.probe):  # any status 200 is then a response of the application
@@ -90,7 +90,7 @@ class SiteSession:
         return self.facts.model_copy(update={name: getattr(now, name) for name in moving})
 
     @property
-    def shell(self) -> Shell[OwnSite]:
+    def shell(self) -> Shell[ExistingSite]:
         """Commands on its machines; raises Unreachable without [ssh]."""
         if not self.site.ssh:
             raise Unreachable(NO_LOGIN)
@@ -121,7 +121,7 @@ AnySession = Session | SiteSession
 
 def recall_any(name_or_file: str) -> AnySession:
     """Open either kind of target for undoing its faults, without asking its Kubernetes API."""
-    return open_site(name_or_file, recall=True) if is_own_site(name_or_file) else open_session(name_or_file)
+    return open_site(name_or_file, recall=True) if is_existing_site(name_or_file) else open_session(name_or_file)
 
 
 def open_site(
@@ -158,7 +158,7 @@ def open_site(
 
 def accept_cluster(name_or_file: str) -> SiteSession:
     """Record the cluster to which the kubeconfig leads now; raises EnvironmentInvalid and ProviderError."""
-    if not is_own_site(str(path := find_environment(name_or_file))):
+    if not is_existing_site(str(path := find_environment(name_or_file))):
         raise EnvironmentInvalid(path, [InvalidSetting(KEY, "missing; this command is only for existing sites")])
     path, site = _load(name_or_file, start=True)
     session = SiteSession.of(site, _discover(site, path, _connect(site, DISCOVERY_TIMEOUT_S)))
@@ -171,7 +171,7 @@ def accept_cluster(name_or_file: str) -> SiteSession:
     return session
 
 
-def _load(name_or_file: str, *, start: bool) -> tuple[Path, OwnSite]:
+def _load(name_or_file: str, *, start: bool) -> tuple[Path, ExistingSite]:
     path = find_environment(name_or_file)
     site = load_site(path)
     if site.hypervisor and site.hypervisor.provider:
@@ -181,12 +181,12 @@ def _load(name_or_file: str, *, start: bool) -> tuple[Path, OwnSite]:
     return path, site
 
 
-def _list_places(site: OwnSite, path: Path) -> tuple[str, str]:
+def _list_places(site: ExistingSite, path: Path) -> tuple[str, str]:
     """A cluster is recorded for the site, and for its file: an edit of that does not accept another cluster."""
     return site.place, hashlib.sha256(os.fsencode(path.resolve())).hexdigest()[:12]
 
 
-def _list_recorded(site: OwnSite, path: Path) -> set[str]:
+def _list_recorded(site: ExistingSite, path: Path) -> set[str]:
     return set(map(State.identity_at, _list_places(site, path))) - {""}
 
 
@@ -199,7 +199,7 @@ def _record(session: SiteSession, path: Path) -> None:
         State.keep_identity(place, session.facts.identity)
 
 
-def _explain_mismatch(site: OwnSite, path: Path, name_or_file: str, reader: ClusterReader) -> str:
+def _explain_mismatch(site: ExistingSite, path: Path, name_or_file: str, reader: ClusterReader) -> str:
     """Empty if the reader's cluster is the recorded one, or if none is recorded."""
     if not (others := _list_recorded(site, path) - {reader.read(SYSTEM_NAMESPACE)["metadata"]["uid"]}):
         return ""
@@ -212,7 +212,7 @@ def _explain_mismatch(site: OwnSite, path: Path, name_or_file: str, reader: Clus
     )
 
 
-def recall_site(site: OwnSite) -> SiteSession | None:
+def recall_site(site: ExistingSite) -> SiteSession | None:
     """The site as the last run has discovered it; None if none has."""
     if not (identity := State.identity_at(site.place)):
         return None
@@ -227,11 +227,11 @@ def _get_state(identity: str) -> State:
     return State.of(f"site-{identity}")
 
 
-def _get_facts_file(site: OwnSite, state: State) -> Path:
+def _get_facts_file(site: ExistingSite, state: State) -> Path:
     return state.folder / f"facts-{site.place}.json"
 
 
-def _connect(site: OwnSite, timeout_s: float, *, repeats: bool = True) -> ClusterReader:
+def _connect(site: ExistingSite, timeout_s: float, *, repeats: bool = True) -> ClusterReader:
     folder = base() / "keys"
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     for copy in filter(Path.is_file, folder.iterdir()):  # earlier versions left keys here
@@ -239,7 +239,7 @@ def _connect(site: OwnSite, timeout_s: float, *, repeats: bool = True) -> Cluste
     return ClusterReader(site.kubeconfig_file, site.context, folder, timeout_s, repeats)
 
 
-def _connect_hypervisor(site: OwnSite, path: Path, timeout_s: float) -> ProxmoxClient | None:
+def _connect_hypervisor(site: ExistingSite, path: Path, timeout_s: float) -> ProxmoxClient | None:
     if not site.hypervisor:
         return None
     policy = RetryPolicy(response_timeout_s=timeout_s, retry_timeout_s=0)
@@ -248,7 +248,7 @@ def _connect_hypervisor(site: OwnSite, path: Path, timeout_s: float) -> ProxmoxC
         return ProxmoxClient(site.hypervisor.describe(node), policy, read_only=True)
 
 
-def _discover(site: OwnSite, path: Path, reader: ClusterReader) -> SiteFacts:
+def _discover(site: ExistingSite, path: Path, reader: ClusterReader) -> SiteFacts:
     hypervisor = _connect_hypervisor(site, path, reader.timeout_s)
     with _report_errors(path):
         return discover(site.model_copy(update={"context": reader.context_name}), reader, hypervisor)

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 
+from clients.kubeconfig import Item
+from clients.kubernetes import CONTROLLER_MANAGER
 from common.duration import parse_duration_s
 from existing.cluster.annotations import DISPOSABLE_VOLUMES, MULTI_WRITER_VOLUMES, read_words
 from existing.cluster.facts import ClusterTimers, Mobility, Tie, Timer, Volume
@@ -22,8 +24,6 @@ from existing.cluster.scheduling.nodes import (
     tolerates,
 )
 from existing.cluster.scheduling.rescheduler import create_rescheduler
-from provisioning.clients.kubeconfig import Item
-from provisioning.clients.kubernetes import CONTROLLER_MANAGER
 
 CREATION_S = 3.0  # from the scheduling of a Pod to the start of its container, if the node has the image
 START_MAX_S = 120.0  # beyond the probe's delay; a Pod that became ready later was probably ready once before

@@ -3,8 +3,8 @@
 import re
 from dataclasses import dataclass
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import ClusterObjects, has_image, list_arguments, once_per_cluster, remove_port
-from provisioning.clients.kubeconfig import Item
 
 TUNNELS = "cloudflared|newt|frpc|ngrok|inlets(-pro)?|rathole"
 HOSTNAME = re.compile(r"""hostname\W+?([\w*][\w.*-]*)(?:(?!hostname).)*?service\W+(https?://[\w.:-]+)""", re.DOTALL)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Volume
 from existing.cluster.objects import (
     ClusterObjects,
@@ -11,7 +12,6 @@ from existing.cluster.objects import (
     once_per_cluster,
     remove_port,
 )
-from provisioning.clients.kubeconfig import Item
 
 BUILT_IN_DRIVERS = {"cephfs", "rbd", "glusterfs", "portworxVolume", "flexVolume", "fc"}
 LASTING = {"persistentVolumeClaim", "nfs", "iscsi", "hostPath", "csi", *BUILT_IN_DRIVERS}

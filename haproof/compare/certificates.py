@@ -6,13 +6,13 @@ from certificate.history.archive import TESTED
 from certificate.history.figures import RECOVERY_POINT, RECOVERY_TIME, RESTORE_FILE, SCENARIO_DURATION
 from certificate.history.setup import Setup
 from certificate.output import attestation
-from certificate.output.page import VERDICT
 from certificate.record import FILE, Record, ScenarioRecord
 from certificate.verdict import Outcome
 from common import verdict
 from common.verdict import Verdict
 from haproof.compare.drills import read_result
 from haproof.compare.runs import FAILED, FAILS_BY_DESIGN, Gap, Run
+from results.names import VERDICT
 
 
 def read_certificate(folder: Path) -> Run:

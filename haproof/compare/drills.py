@@ -11,16 +11,16 @@ from certificate.history.archive import TESTED
 from certificate.history.figures import collect_drill_figures
 from certificate.history.noise import ALL_ROUNDS, COUNT, INCIDENTS, SHOPPERS_WAIT, SLOWEST_PAGE
 from certificate.history.setup import Setup
-from certificate.impact import Impact
-from certificate.output.page import VERDICT
-from certificate.waits import SHOPPERS
-from certificate.writes import describe_writes
 from chaos.record import history
-from chaos.timers import SETTINGS, TIMERS
 from common.digests import FILES, find_damaged
 from common.formats import explain_newer
 from common.verdict import Verdict
 from haproof.compare.runs import FAILED, OUTAGE, Gap, Run, RunsUnreadable
+from results.impact import Impact
+from results.names import VERDICT
+from results.timers import SETTINGS, TIMERS
+from results.waits import SHOPPERS
+from results.writes import describe_writes
 
 WRITES = {
     f"writes lost or damaged, {INCIDENTS}": ("lost", "corrupted", "duplicated", "oversold"),

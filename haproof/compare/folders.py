@@ -8,8 +8,6 @@ from pathlib import Path
 
 from certificate import record as certificate_record
 from certificate.output import attestation
-from certificate.output.page import VERDICT
-from certificate.prediction import OVERVIEW_FILE
 from certificate.record import CertificateUnreadable
 from chaos.record import history
 from chaos.record.history import HistoryError
@@ -20,6 +18,8 @@ from haproof.compare.runs import Gap, Run, RunsUnreadable
 from load.capacity import result as capacity_result
 from load.results import record as load_record
 from load.results.record import RecordError
+from results.names import VERDICT
+from results.prediction import OVERVIEW_FILE
 
 OWN_FILES = (certificate_record.FILE, VERDICT, history.FILE, capacity_result.FILE, load_record.FILE, "report.json")
 # Without one of OWN_FILES, these are the remains of a run that was killed, or has lost its result.

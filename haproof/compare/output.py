@@ -11,13 +11,13 @@ from datetime import UTC, datetime
 
 from certificate.history.noise import COUNT, INCIDENTS
 from certificate.history.trend import DOUBTS, MORE_RUNS_MAX, Result
-from certificate.names import name_figure
 from certificate.output.junit import Case, render_cases
 from common.formats import FORMAT
 from common.text import escape_line, limit_list
 from common.verdict import Finding, Verdict
 from haproof.compare.comparison import Comparison, Row, list_values
 from haproof.compare.runs import Figure, Run
+from results.names import name_figure
 
 WIDTH, NAME_WIDTH, CHANGES_MAX, ITEMS_MAX, VALUE_LENGTH_MAX = 80, 44, 30, 10, 200
 SUITE = "haproof compare"

@@ -11,12 +11,12 @@ from pydantic import ValidationError
 
 from certificate.history.trend import Result
 from certificate.output.junit import Case, render_cases
-from certificate.prediction import RIGHT_WITHIN_S, RIGHT_WITHIN_SHARE, PredictedLoss
 from common.formats import FORMAT
 from common.verdict import Finding
 from existing.advice.overview_record import LossRecord, OverviewRecord
 from haproof.compare.output import HEADLINES, SUITE, VERDICTS, quote_code, wrap_line
 from haproof.compare.runs import RunsUnreadable
+from results.prediction import RIGHT_WITHIN_S, RIGHT_WITHIN_SHARE, PredictedLoss
 
 SIZE_MAX = 2**28
 ORDER = (Result.WORSE, Result.MAY_BE_WORSE, Result.NOT_COMPARABLE, Result.BETTER, Result.SAME)

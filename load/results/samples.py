@@ -14,11 +14,11 @@ from dataclasses import dataclass, field, replace
 
 from kubernetes.utils import parse_quantity
 
+from clients.kubeconfig import ClusterReader, ClusterUnreadable
 from environments.model import Machine
 from environments.roles import ROLES
 from existing.cluster.session import MALFORMED, AnySession, SiteSession
 from load.results.record import Sample
-from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable
 from provisioning.session import Session
 
 INTERVAL_S = 2

@@ -12,12 +12,12 @@ from functools import partial
 from typing import Protocol
 from urllib.parse import SplitResult, urlencode, urlsplit
 
+from clients.signed_cookies import CookieSigner
+from clients.wordpress import PRIVATE, WordPressClient, WordPressError, png
 from environments.model import Visit
 from load.brake import BOT_CHECK, RATE_LIMIT
 from load.plan import Editor, Replay
 from load.results.record import CUT_OFF
-from provisioning.clients.signed_cookies import CookieSigner
-from provisioning.clients.wordpress import PRIVATE, WordPressClient, WordPressError, png
 
 OK, CREATED, FOUND = 200, 201, 302
 # WordPress' flood protection: one comment per address is accepted every 15 s, others get 429.

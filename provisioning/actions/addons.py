@@ -15,11 +15,7 @@ import yaml
 from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 
-from common.poll import DeadlineExceeded, NotYet, poll
-from environments.model import Cni, Environment, Manifest
-from environments.roles import Role
-from provisioning.action import ActionFailed, explain_request_error
-from provisioning.clients.kubernetes import (
+from clients.kubernetes import (
     REQUEST_TIMEOUT_S,
     UNAVAILABLE,
     Cluster,
@@ -27,8 +23,12 @@ from provisioning.clients.kubernetes import (
     unready_nodes,
     unready_workloads,
 )
+from clients.local_state import State
+from common.errors import ActionFailed, explain_request_error
+from common.poll import DeadlineExceeded, NotYet, poll
+from environments.model import Cni, Environment, Manifest
+from environments.roles import Role
 from provisioning.nodes.texts import digest
-from provisioning.target.state import State
 
 READY_TIMEOUT_S = 600
 WORKER_LABEL = "node-role.kubernetes.io/worker"

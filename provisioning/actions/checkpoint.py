@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from common.errors import ActionFailed
 from common.poll import NotYet
-from provisioning.action import Action, ActionFailed
+from provisioning.action import Action
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.sql_node import Database
 from provisioning.durability.clock import is_saved

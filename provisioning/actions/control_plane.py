@@ -9,11 +9,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.kubeadm import Kubeadm, Progress, as_yaml, create_controller_flags, create_server_flag
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 
 PKI = "/etc/kubernetes/pki"
 MANIFEST = "/etc/kubernetes/manifests/kube-controller-manager.yaml"

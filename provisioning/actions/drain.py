@@ -9,13 +9,13 @@ from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 from requests import codes
 
+from clients import eviction
+from clients.kubernetes import CONTROLLER_MANAGER, REQUEST_TIMEOUT_S, Cluster
+from common.errors import ActionFailed
 from common.poll import NotYet
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.addons import retry_until_done
-from provisioning.clients import eviction
-from provisioning.clients.kubernetes import CONTROLLER_MANAGER, REQUEST_TIMEOUT_S, Cluster
 
 CORDONED = "haproof/cordoned"  # annotation by which a build finds nodes that an interrupted build left cordoned
 DRAIN_TIMEOUT_S = 300

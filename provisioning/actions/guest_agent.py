@@ -2,11 +2,11 @@
 
 import logging
 
+from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
-from provisioning.action import ActionFailed
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
-from provisioning.clients.ssh import Shell
 from provisioning.nodes.texts import GUEST_AGENT
 
 LOG = logging.getLogger(__name__)

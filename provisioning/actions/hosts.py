@@ -4,9 +4,9 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from clients.proxmox import ProxmoxClient, locate_machines
 from environments.model import Environment, Machine
 from environments.placement import choose_storage, list_new_weak_points, place_machines, select_managed
-from provisioning.clients.proxmox import ProxmoxClient, locate_machines
 from provisioning.target.disks import parse_storages
 
 MOVE_TIMEOUT_S = 4 * 3600  # for all disks of a machine, over a network of 1 Gbit/s that is in use

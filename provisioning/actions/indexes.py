@@ -7,9 +7,10 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from common.errors import ActionFailed
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions.sql_node import BEFORE_ALTER, MYSQL_COMMAND, Database, quote_sql
 from provisioning.dumps.declarations import INDEX_START, Declaration, list_declarations, list_missing_keys
 from provisioning.dumps.tables import Column, Key, KeyPart, Table

@@ -11,12 +11,13 @@ from typing import Any
 
 import yaml
 
+from clients.durable import SYNC
+from clients.reachability import is_responding
+from clients.ssh import Shell, Unreachable
+from common.errors import ActionFailed
+from common.parallel import in_parallel
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
-from provisioning.actions.machines import in_parallel, is_responding
-from provisioning.clients.durable import SYNC
-from provisioning.clients.ssh import Shell, Unreachable
 from provisioning.target.releases import parse_version
 from provisioning.target.survey import KUBEADM_MARKER
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import yaml
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.systemd import started_before
 from common.duration import parse_duration_s
+from common.parallel import in_parallel
 from environments.model import Machine
 from provisioning.actions.kubeadm import Kubeadm, Progress, kubelet_settings
-from provisioning.actions.machines import in_parallel
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from provisioning.clients.systemd import started_before
 
 CONFIG = "/var/lib/kubelet/config.yaml"
 MAP = "kubelet-config"  # kubeadm's ConfigMap with the settings for nodes that join

@@ -2,29 +2,25 @@
 
 import logging
 import re
-import socket
-import struct
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from posixpath import basename
-from threading import Event
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, unquote
 
 import requests
 from tenacity import Retrying, retry_if_exception, stop_after_attempt
-from urllib3.util.connection import create_connection
 
-from common.background import INTERRUPTED
+from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm
+from clients.reachability import is_responding
+from clients.ssh import HostKeyChanged, Shell
+from common.errors import ActionFailed, explain_request_error
+from common.parallel import in_parallel
 from environments.model import Environment, Machine
 from environments.placement import choose_storage
-from provisioning.action import Action, ActionFailed, explain_request_error
+from provisioning.action import Action
 from provisioning.actions.hosts import DrivesShared, MachinesPlaced
-from provisioning.clients.durable import CHANGING
-from provisioning.clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm
-from provisioning.clients.ssh import HostKeyChanged, Shell
 from provisioning.target.disks import find_missing_disks, new_disk_parameters, parse_disks
 from provisioning.target.host_proof import HostProofs
 from provisioning.target.identity import format_identity
@@ -43,41 +39,6 @@ REMOVED_TAG = "haproof-removed"  # set besides the target's tag on machines that
 DISCARD = "discard=on"  # without it, QEMU ignores trims, and a thin disk never returns the space of deleted files
 # On directories and NFS, Proxmox VE gives `qemu-img resize` 10 s (pve-storage, Plugin.pm).
 RESIZE_ATTEMPTS, RESIZE_TIMED_OUT = 3, "got timeout"
-Item = TypeVar("Item")
-
-
-def in_parallel(items: Sequence[Item], work: Callable[[Item], Any]) -> None:
-    """Call `work` for all `items` in parallel; when all have finished, raise the first error.
-
-    After Ctrl-C, `work` sends no further command, nor any request to the hypervisor that changes something. The
-    KeyboardInterrupt is raised when the current ones have finished, because the caller then releases its lock.
-    """
-    interrupted, released, is_changing = Event(), Event(), CHANGING.get()
-
-    def work_when_released(item: Item) -> None:
-        released.wait()  # the pool does not wait for a thread whose start was interrupted
-        CHANGING.set(is_changing)
-        if not interrupted.is_set():
-            work(item)
-
-    with ThreadPoolExecutor(max(1, len(items)), initializer=INTERRUPTED.set, initargs=(interrupted,)) as pool:
-        try:
-            waiting = [pool.submit(work_when_released, item) for item in items]
-            while not all(future.done() for future in waiting):
-                try:
-                    released.set()
-                    wait(waiting)
-                except KeyboardInterrupt:
-                    interrupted.set()
-                    LOG.warning("interrupted: waiting until the current changes have finished, which may take minutes")
-        except BaseException:
-            interrupted.set()
-            released.set()
-            raise
-    if interrupted.is_set():
-        raise KeyboardInterrupt
-    for future in waiting:
-        future.result()
 
 
 def find_conflicts(environment: Environment, machines: Iterable[Machine], vms: dict[int, Vm]) -> list[str]:
@@ -475,25 +436,6 @@ class MachinesConfigured:
         # Proxmox VE reads it from the storage whenever the drive is set.
         if size_gib(drive := str(hypervisor.config(machine.vmid)[key])) < gib:
             hypervisor.call("put", f"qemu/{machine.vmid}/config", **{key: re.sub(r",size=[^,]*", "", drive)})
-
-
-def is_responding(address: str, port: int = 22) -> bool:
-    """Whether a host responds at `address`; a refused connection counts.
-
-    From version 9.8 on, OpenSSH blocks an address after about 15 quick connections without a login (sshd_config(5),
-    PerSourcePenalties). So on Linux, the probe ends the handshake with a reset in place of its last packet, like a
-    health check of HAProxy, and the server gets no connection.
-    """
-    options: list[tuple[int, int, int | bytes]] = [(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))]
-    if hasattr(socket, "TCP_QUICKACK"):
-        options.append((socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0))
-    try:
-        create_connection((address, port), timeout=0.5, socket_options=options).close()
-    except ConnectionRefusedError:
-        return True
-    except OSError:
-        return False
-    return True
 
 
 @dataclass(frozen=True)

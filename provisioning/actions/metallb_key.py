@@ -6,9 +6,9 @@ from datetime import datetime
 
 from kubernetes import client
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from common.poll import NotYet
 from provisioning.actions.addons import METALLB_NAMESPACE, READY_TIMEOUT_S, replace_pods, retry_until_done
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 
 SECRET = "memberlist"
 CONTROLLER, SPEAKER = "component=controller", "component=speaker"

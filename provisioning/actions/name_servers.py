@@ -7,14 +7,9 @@ because apt could not resolve names would fail again.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from common.parallel import in_parallel
 from environments.model import Machine
-from provisioning.actions.machines import (
-    AWAIT_CLOUD_INIT,
-    BOOT_TIMEOUT_S,
-    CLOUD_INIT_TIMEOUT_S,
-    format_name_servers,
-    in_parallel,
-)
+from provisioning.actions.machines import AWAIT_CLOUD_INIT, BOOT_TIMEOUT_S, CLOUD_INIT_TIMEOUT_S, format_name_servers
 from provisioning.nodes.texts import KEEP_HOST_KEYS, KEEP_HOST_KEYS_FILE
 from provisioning.target.survey import Contents, Survey
 

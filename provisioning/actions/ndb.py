@@ -6,11 +6,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
 
+from clients.ssh import Shell, Unreachable
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
-from provisioning.action import ActionFailed, Interruption
-from provisioning.clients.ssh import Shell, Unreachable
+from provisioning.action import Interruption
 
 # The first start formats the redo logs. A restart replays all changes since the last checkpoint.
 START_TIMEOUT_S = 600

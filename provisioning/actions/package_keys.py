@@ -8,12 +8,12 @@ from functools import partial
 
 import requests
 
+from common.errors import ActionFailed
 from environments.model import AptSource, Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.preparation import NodesPrepared
-from provisioning.nodes.key_expiry import explain_sqv_refusal, read_expiry, read_signing_time
 from provisioning.nodes.texts import UPDATE_PACKAGE_LIST
+from provisioning.openpgp import explain_sqv_refusal, read_expiry, read_signing_time
 from provisioning.target.survey import NDB_ROLES
 
 LOG = logging.getLogger(__name__)

@@ -19,16 +19,18 @@ from types import MappingProxyType
 
 import requests
 
+from clients.local_state import State
+from clients.ssh import Shell
+from common.errors import ActionFailed, explain_request_error
+from common.parallel import in_parallel
+from environments.layout import PROBE_PATH
 from environments.model import AptSource, Environment, Machine
 from environments.placement import select_arbitrators
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption, explain_request_error
+from provisioning.action import Interruption
 from provisioning.actions.addons import name_flannel_image
 from provisioning.actions.guest_agent import wait_for_agent
-from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
-from provisioning.actions.site import PROBE_PATH
-from provisioning.clients.ssh import Shell
 from provisioning.nodes.job import (
     AptSourceJob,
     ContainerdJob,
@@ -45,7 +47,6 @@ from provisioning.nodes.job import (
 )
 from provisioning.nodes.texts import START_GUEST_AGENT, digest, ndb_config
 from provisioning.target.disks import parse_disks
-from provisioning.target.state import State
 from provisioning.target.survey import NDB_ROLES, Survey
 
 LOG = logging.getLogger(__name__)

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_ha import HaManager
 from environments.model import Environment, Machine
 from environments.placement import place_machines, select_managed
-from provisioning.clients.proxmox import ProxmoxClient
-from provisioning.clients.proxmox_ha import HaManager
 
 
 @dataclass(frozen=True)

@@ -3,13 +3,13 @@
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from clients.kubernetes import Cluster
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
 from provisioning.action import Action, Interruption
 from provisioning.actions.drain import NodesUncordoned, has_one_worker, uncordon_all
 from provisioning.actions.machines import BOOT_TIMEOUT_S, COPY_TIMEOUT_S
 from provisioning.actions.rolling import Rollout, restart_order
-from provisioning.clients.kubernetes import Cluster
 from provisioning.target.survey import Survey
 
 # A file system is smaller than its disk, which also contains metadata and other partitions. It has at least this share.

@@ -4,14 +4,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster, ready_condition
+from clients.proxmox import Vm
+from common.errors import ActionFailed
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.action import Action, ActionFailed, Interruption
+from provisioning.action import Action, Interruption
 from provisioning.actions.drain import delete_node, drain
 from provisioning.actions.kubeadm import CRI_SOCKET
 from provisioning.actions.machines import REMOVED_TAG
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster, ready_condition
-from provisioning.clients.proxmox import Vm
 from provisioning.target.survey import Survey
 
 CONTROL_PLANE_LABEL = "node-role.kubernetes.io/control-plane"

@@ -7,15 +7,16 @@ from dataclasses import dataclass
 
 from kubernetes.client.exceptions import ApiException
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from common.errors import ActionFailed
 from common.poll import NotYet
 from environments.model import Machine
 from environments.roles import ROLES, Role
-from provisioning.action import Action, ActionFailed
+from provisioning.action import Action
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.drain import can_spare, drain, uncordon_all
 from provisioning.actions.machines import BOOT_TIMEOUT_S
 from provisioning.actions.site import replace_stale_pods
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.target.survey import MAINTENANCE_LOCK, Survey
 
 DRAIN, RESTART = "drain", "planned restart"

@@ -9,11 +9,11 @@ from hashlib import md5
 
 import requests
 
+from clients.wordpress import WordPressClient, WordPressError
+from common.errors import ActionFailed
 from environments.model import Environment
-from provisioning.action import ActionFailed
 from provisioning.actions.site import create_private_route
 from provisioning.actions.sql_node import Database, quote_sql
-from provisioning.clients.wordpress import WordPressClient, WordPressError
 from provisioning.target.record import encode_text
 
 ALPHABET = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"

@@ -13,10 +13,15 @@ import requests
 from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
+from clients.private_route import RELAY, SshRoute, explain_failure
+from clients.ssh import Shell
+from clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
+from environments.layout import LABELS, NAME, NAMESPACE, PROBE_PATH, SELECTOR
 from environments.model import Environment
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.addons import replace_pods, retry_until_done
 from provisioning.actions.site_files import (
     create_config_map,
@@ -25,24 +30,15 @@ from provisioning.actions.site_files import (
     read_mail_secrets,
 )
 from provisioning.actions.sql_node import PORT, Database
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
-from provisioning.clients.private_route import RELAY, SshRoute, explain_failure
-from provisioning.clients.ssh import Shell
-from provisioning.clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
 from provisioning.nas.place import Place
 from provisioning.php import FOLDER, MAIL_FOLDER, SOURCES, count_processes, extra_configuration, read_code
 
-NAMESPACE = "default"
 NOT_ENDED = "status.phase!=Failed,status.phase!=Succeeded"
-NAME, VOLUME, CLAIM, SECRET = "wordpress", "wp-pv", "wp-pvc", "wordpress-db"
-LABELS = {"app": "wordpress", "tier": "frontend"}
-SELECTOR = ",".join(f"{key}={value}" for key, value in LABELS.items())
+VOLUME, CLAIM, SECRET = "wp-pv", "wp-pvc", "wordpress-db"
 # The first replica pulls the image and copies WordPress to the file server, which syncs its disk several times for each
 # of about 3000 files. On a hard disk that can take ten minutes.
 READY_TIMEOUT_S, INSTALLED_TIMEOUT_S = 1200, 120
 MOUNT_OPTIONS = Place("", "").mount_options  # for the file server
-# A page that needs PHP and the shared files, but no database: replicas stay Ready while the database is down.
-PROBE_PATH = "/wp-includes/version.php"
 PROBE = {"httpGet": {"path": PROBE_PATH, "port": 80}, "timeoutSeconds": 5}
 READINESS_PROBE = {**PROBE, "periodSeconds": 3, "failureThreshold": 3}
 # An interrupted copy starts again from the beginning: kubelet must not stop the container before its end.

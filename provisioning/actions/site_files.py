@@ -5,9 +5,9 @@ import json
 from pathlib import Path
 from typing import Any
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from common.errors import ActionFailed
 from environments.model import Environment
-from provisioning.action import ActionFailed
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.php import read_files
 
 PREFIX = "wordpress-files-"

@@ -8,15 +8,16 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
+from clients.ssh import CommandResult, Shell
+from common.errors import ActionFailed
 from common.poll import NotYet
 from common.verdict import FailureSeen
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions import session_table
 from provisioning.actions.addons import retry_until_done
 from provisioning.actions.ndb import NdbCluster, Running
-from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.dumps.tokens import quote_name
 from provisioning.durability import table
 

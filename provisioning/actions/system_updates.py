@@ -7,11 +7,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property
 
+from clients.durable import SYNC
 from environments.model import Machine
 from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import APT, COMMAND_TIMEOUT_S, Rollout, restart_order
 from provisioning.backup.precaution import Precaution
-from provisioning.clients.durable import SYNC
 
 LOG = logging.getLogger(__name__)
 # Debian's unattended-upgrades creates this file for a new kernel. A restart deletes it.

@@ -10,12 +10,14 @@ from typing import Any
 
 from kubernetes.client.exceptions import ApiException
 
+from clients.kubernetes import UNAVAILABLE, Cluster
+from clients.pods import execute
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded
-from provisioning.action import ActionFailed, Interruption
-from provisioning.actions.site import NAMESPACE, site_pods
+from environments.layout import NAMESPACE
+from provisioning.action import Interruption
+from provisioning.actions.site import site_pods
 from provisioning.backup.precaution import Precaution
-from provisioning.clients.kubernetes import UNAVAILABLE, Cluster
-from provisioning.clients.pods import execute
 from provisioning.php import SOURCES, read_code
 
 INSTALL_TIMEOUT_S = 1200  # a full package has about 3000 files, and the file server syncs each one

@@ -6,14 +6,15 @@ from dataclasses import dataclass
 
 import yaml
 
+from clients.durable import SYNC
+from clients.kubernetes import REQUEST_TIMEOUT_S
+from common.errors import ActionFailed
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import Action, ActionFailed, Interruption
+from provisioning.action import Action, Interruption
 from provisioning.actions.drain import has_one_worker, require_drainable
 from provisioning.actions.rolling import APT, Rollout
 from provisioning.backup.precaution import Precaution
-from provisioning.clients.durable import SYNC
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S
 from provisioning.target.releases import CONTROL_PLANE, KUBELET, list_behind, list_minors
 from provisioning.target.survey import UPGRADING
 

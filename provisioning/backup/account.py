@@ -7,8 +7,8 @@ import hashlib
 import json
 from collections.abc import Iterator
 
+from common.errors import ActionFailed
 from environments.model import Environment
-from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import ATTRIBUTE, MARK_ROUNDS, Database, quote_schema, quote_sql
 
 USER = "haproof_backup"

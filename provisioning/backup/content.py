@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from common.errors import ActionFailed
 from common.text import escape_line
-from provisioning.action import ActionFailed
 from provisioning.backup.package import read_package
 from provisioning.protection import htaccess
 

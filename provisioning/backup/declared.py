@@ -4,9 +4,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
+from clients.ssh import CommandResult, Shell
+from common.errors import ActionFailed
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import Database
 from provisioning.backup.account import declare_account, list_account_changes
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time
@@ -21,7 +22,6 @@ from provisioning.backup.settings import (
     find_different_files,
     write_files,
 )
-from provisioning.clients.ssh import CommandResult, Shell
 
 RESPONSE_TIMEOUT_S = 120
 

@@ -14,17 +14,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.text import escape_line, limit_list
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.backup import content
 from provisioning.backup.content import CONTENT, ContentWalk
 from provisioning.backup.inventory import Inventory
 from provisioning.backup.omissions import ALL_IN_ONE, lacks_activations, list_files_beside, list_missing_parts
 from provisioning.backup.package import read_package
 from provisioning.backup.settings import create_file_job
-from provisioning.clients.ssh import Shell
 from provisioning.dumps.errors import DumpFileError
 from provisioning.dumps.findings import Findings
 from provisioning.dumps.output import write_sql
@@ -46,7 +46,7 @@ MEMORY_RESERVE = 1.5  # room for growth; NDB also keeps 5 % for restarts
 
 
 @dataclass(frozen=True)
-class ExistingSite:
+class SiteFolder:
     """A WordPress in a folder; `remarks` says what is different after the import."""
 
     folder: Path
@@ -73,7 +73,7 @@ class ExistingSite:
         return (sys.executable, "-m", __name__, str(self.dump), self.administrator)
 
 
-def read_existing_site(environment: Environment, folder: Path) -> ExistingSite:
+def read_site_folder(environment: Environment, folder: Path) -> SiteFolder:
     """The site in `folder`; raises ActionFailed with everything that cannot be imported."""
     dump, site, findings = _find_dump(folder), environment.wordpress, Findings()
     plan = plan_import(read_chunks(dump), findings, site.admin_user)
@@ -114,7 +114,7 @@ def read_existing_site(environment: Environment, folder: Path) -> ExistingSite:
     findings.remarks += list_missing_parts(folder, findings.options, is_all_in_one=lacks_package)
     findings.remarks.append(f"take {inventory}; then compare the new site with these counts")
     remarks = tuple(map(escape_line, findings.remarks))
-    return ExistingSite(folder.resolve(), dump.resolve(), remarks, administrator=site.admin_user, inventory=inventory)
+    return SiteFolder(folder.resolve(), dump.resolve(), remarks, administrator=site.admin_user, inventory=inventory)
 
 
 def _apply_package(folder: Path, dump: Path, plan: ImportPlan, findings: Findings) -> dict[str, tuple[int, int]]:

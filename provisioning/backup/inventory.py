@@ -4,11 +4,11 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.text import escape_line, limit_list
 from environments.model import Machine
-from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database
-from provisioning.clients.ssh import Shell
 from provisioning.dumps.tokens import quote_name
 from provisioning.nas.jobs import on_files
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
+from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, parse_cards
 from environments.model import Environment, Machine, MachineBackups
-from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, parse_cards
 from provisioning.target.identity import format_identity
 
 TIMEOUT_S = 4 * 3600  # of a backup, and of a restore

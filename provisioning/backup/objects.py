@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
-from provisioning.action import ActionFailed
+from common.errors import ActionFailed
 from provisioning.actions.sql_node import quote_sql
 from provisioning.backup.settings import NODES
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 from pydantic import Base64Bytes, BaseModel, ValidationError
 
+from common.errors import ActionFailed
 from common.text import escape_line
-from provisioning.action import ActionFailed
 from provisioning.dumps.site import PREFIX
 
 NAME = "package.json"

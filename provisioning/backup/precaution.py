@@ -6,14 +6,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
+from clients.ssh import Unreachable
+from common.errors import ActionFailed
 from environments.backup_place import NO_CHOICE, lacks_choice
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Remark
+from provisioning.action import Remark
 from provisioning.actions.sql_node import Database
 from provisioning.backup.declared import back_up_now, install_backups
 from provisioning.backup.settings import create_backup_files
-from provisioning.clients.ssh import Unreachable
 from provisioning.target.survey import Survey
 
 

@@ -13,14 +13,16 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Protocol
 
+from clients.ssh import CommandResult, Shell
+from common.errors import ActionFailed
 from common.text import escape_line
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Remark
+from provisioning.action import Remark
 from provisioning.actions import checkpoint
 from provisioning.actions.sql_node import MYSQL_COMMAND, Database, quote_sql
 from provisioning.backup.content import CONTENT
-from provisioning.backup.existing import ExistingSite, read_existing_site
+from provisioning.backup.existing import SiteFolder, read_site_folder
 from provisioning.backup.objects import ObjectImport, SqlServer, create_dump_filter, create_list_script
 from provisioning.backup.restore import Run, Snapshot, list_backups, measure_backup, restore_files
 from provisioning.backup.settings import (
@@ -33,7 +35,6 @@ from provisioning.backup.settings import (
     create_variables,
     write_files,
 )
-from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.nas.folder import require_room
 from provisioning.nas.jobs import on_files
 from provisioning.target.survey import RESTORED, Survey
@@ -106,7 +107,7 @@ class BackupSource:
 def find_source(environment: Environment, choice: str) -> SiteSource:
     """The site in the folder `choice`, or the backup that `choice` selects; raises ActionFailed."""
     if os.path.isdir(choice):
-        return read_existing_site(environment, Path(choice))
+        return read_site_folder(environment, Path(choice))
     if choice == NEWEST or (environment.backup and re.fullmatch(r"[0-9a-f]+", choice)):
         return choose_backup(environment, choice)
     found = "is a file" if os.path.isfile(choice) else "was not found"
@@ -284,7 +285,7 @@ class SiteRestored:
         folder = f"{export}/{STAGING}"
         # An interrupted restore has left its files. If they were deleted later, both copies would need space.
         shell.check(server, create_file_job(create_clear_script(export)), timeout_s=RESTORE_TIMEOUT_S)
-        if survey.environment.nfs.server and isinstance(source, ExistingSite) and source.inventory:
+        if survey.environment.nfs.server and isinstance(source, SiteFolder) and source.inventory:
             require_room(shell, server, source.inventory.size_bytes)
         files = source.copy_files(shell, server, folder)
         shell.check(server, create_file_job(create_move_script(files, export)), timeout_s=RESTORE_TIMEOUT_S)
@@ -292,7 +293,7 @@ class SiteRestored:
             self._import_backup(folder)
         else:
             self._import_dump(self.database, folder, create_import_script(self.database))
-        if isinstance(source, ExistingSite) and source.inventory:
+        if isinstance(source, SiteFolder) and source.inventory:
             source.inventory.check_files(shell, server, f"{export}/{CONTENT}")
             source.inventory.check_rows(self.database)
         shell.check(server, create_file_job(f"rm -rf {folder}"))

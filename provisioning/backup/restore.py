@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from common.formats import explain_newer
 from environments.model import Backup, Environment, Period
-from provisioning.action import ActionFailed
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time, list_messages
 from provisioning.backup.objects import create_dump_filter
 from provisioning.backup.settings import DUMP, NODES, RESTIC
-from provisioning.clients.ssh import CommandResult
 from provisioning.php import create_copy_script
 
 LOG = logging.getLogger(__name__)

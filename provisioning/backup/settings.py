@@ -4,11 +4,11 @@ import hashlib
 import shlex
 from collections.abc import Mapping, Sequence
 
+from clients.ssh import Shell
 from environments.model import Backup, Environment, Machine
 from environments.roles import NAS_UNIT, Role
 from provisioning.actions.sql_node import PORT
 from provisioning.backup.account import USER, derive_password
-from provisioning.clients.ssh import Shell
 from provisioning.nas.jobs import RUN_ON_FILES, on_files
 from provisioning.nodes.texts import render
 

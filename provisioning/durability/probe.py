@@ -3,11 +3,12 @@
 import re
 from pathlib import Path
 
-from provisioning.action import ActionFailed
-from provisioning.actions.site import NAMESPACE, site_pods
-from provisioning.clients.kubernetes import Cluster
-from provisioning.clients.pods import execute
-from provisioning.clients.ssh import CommandResult
+from clients.kubernetes import Cluster
+from clients.pods import execute
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
+from environments.layout import NAMESPACE
+from provisioning.actions.site import site_pods
 from provisioning.php import read_code
 
 COMMAND = ["php", "-r", read_code(Path(__file__).with_name("probe.php"))]

@@ -3,8 +3,8 @@
 import hashlib
 from dataclasses import dataclass
 
+from clients.ssh import Shell
 from environments.model import Machine
-from provisioning.clients.ssh import Shell
 
 UNIT = "cloudflared"
 TOKEN_FILE = "/etc/cloudflared/environment"

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from kubernetes.client.exceptions import ApiException
 from requests import codes
 
+from clients.cloudflare import Account, IngressRule
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from environments.layout import NAME, NAMESPACE
 from environments.roles import Role
-from provisioning.actions.site import NAME, NAMESPACE
-from provisioning.clients.cloudflare import Account, IngressRule
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 
 
 @dataclass(frozen=True)

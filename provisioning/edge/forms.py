@@ -8,8 +8,8 @@ got that file.
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from clients.cloudflare import Account, Application, Policy
 from environments.model import Environment
-from provisioning.clients.cloudflare import Account, Application, Policy
 from provisioning.php import OPEN_PATHS
 
 

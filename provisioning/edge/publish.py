@@ -8,12 +8,8 @@ from fnmatch import fnmatch
 
 import requests
 
-from common.page_cache import BYPASS_HEADERS
-from common.poll import DeadlineExceeded, NotYet, poll
-from environments.model import Environment, Machine
-from provisioning.action import ActionFailed, Interruption, OnlyForUser
-from provisioning.clients.access import refuses_token
-from provisioning.clients.cloudflare import (
+from clients.access import refuses_token
+from clients.cloudflare import (
     ORIGIN_TIMEOUTS,
     PROTECTED,
     Account,
@@ -25,11 +21,16 @@ from provisioning.clients.cloudflare import (
     Tunnel,
     find_own,
 )
-from provisioning.clients.public import PublicHost
-from provisioning.clients.public_name import NoRecord, explain_failed_lookup
+from clients.local_state import State
+from clients.public import PublicHost
+from clients.public_name import NoRecord, explain_failed_lookup
+from common.errors import ActionFailed
+from common.page_cache import BYPASS_HEADERS
+from common.poll import DeadlineExceeded, NotYet, poll
+from environments.model import Environment, Machine
+from provisioning.action import Interruption, OnlyForUser
 from provisioning.edge.connector import Connector
 from provisioning.page_cache.layout import TUNNEL_LISTENER
-from provisioning.target.state import State
 
 CONNECTED_TIMEOUT_S, PUBLIC_TIMEOUT_S, ACCEPTED_TIMEOUT_S = 60, 120, 15
 # XML-RPC accepts passwords, hundreds of them in one request. An Access application guards five paths at most, of all

@@ -2,8 +2,8 @@
 
 from ipaddress import IPv4Network
 
+from clients.arp import read_route
 from environments.model import Environment
-from provisioning.clients.arp import read_route
 
 
 def list_vip_clients(environment: Environment) -> list[str]:

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from common.parallel import in_parallel
 from environments.model import Machine
-from provisioning.actions.machines import in_parallel
 from provisioning.target.survey import Survey
 
 LOG = logging.getLogger(__name__)

@@ -15,6 +15,7 @@ import typer
 from jinja2 import Environment as Templates
 from jinja2 import FileSystemLoader, StrictUndefined
 
+from clients.proxmox import PARSE_ERRORS, HypervisorError
 from common.command import spell
 from common.errors import expecting
 from common.formats import FORMAT
@@ -32,7 +33,6 @@ from environments.model import Environment, Hypervisor
 from environments.roles import Role
 from environments.secret import SecretMissing
 from provisioning.actions.machines import MachineContext
-from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError
 from provisioning.edge.vip_clients import list_vip_clients
 from provisioning.init.answers import check_settings, parse_answer
 from provisioning.init.host import fit_to_host, list_nodes

@@ -5,9 +5,9 @@ from ipaddress import IPv4Interface
 from itertools import count
 from typing import Any
 
+from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, Vm
 from environments.model import Environment, Hypervisor, Machine, Network
 from provisioning.actions.machines import TEMPLATE_TAG
-from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, Vm
 from provisioning.init.prompt import Questions
 
 VMID_STEP = 1000  # ids keep their last digits, which show a machine's role

@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping
 
+from clients.ssh import Shell
 from environments.model import Environment, Machine
 from environments.roles import NAS_UNIT
 from provisioning.backup.settings import find_different_files, write_files
-from provisioning.clients.ssh import Shell
 from provisioning.nas.jobs import AS_JOB, NAS_RECORD, RUN_ON_FILES
 from provisioning.nas.place import Place
 from provisioning.nodes.texts import render

@@ -4,9 +4,9 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from environments.roles import Role
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import Shell
 from provisioning.nas.folder import require_marker
 from provisioning.nas.jobs import AS_JOB, RESERVE_BYTES
 from provisioning.nas.mounts import MOUNTS, run_mounted

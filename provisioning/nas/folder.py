@@ -6,11 +6,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from posixpath import basename
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
+from common.parallel import in_parallel
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
-from provisioning.actions.machines import in_parallel
-from provisioning.clients.ssh import Shell
 from provisioning.nas.jobs import AS_SITE, RESERVE_BYTES, on_files
 from provisioning.nas.mounts import DEFINE_PROBLEM, ExportUnfit, run_mounted
 from provisioning.nas.place import MARKER, SITE, WRITE_OPTIONS, Place

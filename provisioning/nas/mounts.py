@@ -4,9 +4,9 @@ import re
 import shlex
 from collections.abc import Mapping, Sequence
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from environments.model import Machine
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import Shell
 from provisioning.nas.advice import ADVICE, classify_mount_error
 from provisioning.nas.jobs import WITHOUT_NAS
 from provisioning.nas.place import Place

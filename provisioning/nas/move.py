@@ -10,13 +10,14 @@ from dataclasses import dataclass, replace
 
 from kubernetes.client.exceptions import ApiException
 
+from clients.kubernetes import Cluster
+from common.errors import ActionFailed
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import Action, ActionFailed, Interruption, Remark
+from provisioning.action import Action, Interruption, Remark
 from provisioning.actions.site import read_place
 from provisioning.backup.precaution import Precaution
 from provisioning.backup.settings import DONE, UNIT
-from provisioning.clients.kubernetes import Cluster
 from provisioning.nas import client, volume
 from provisioning.nas.copying import FileCopy
 from provisioning.nas.folder import NasFolder

@@ -2,11 +2,12 @@
 
 from typing import Any
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from common.errors import ActionFailed
 from common.poll import NotYet
-from provisioning.action import ActionFailed
+from environments.layout import LABELS, NAME, NAMESPACE, SELECTOR
 from provisioning.actions.addons import retry_until_done
-from provisioning.actions.site import CLAIM, LABELS, NAME, NAMESPACE, SELECTOR, VOLUME, call_if_there, create_manifests
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from provisioning.actions.site import CLAIM, VOLUME, call_if_there, create_manifests
 from provisioning.nas.place import Place
 
 TIMEOUT_S = 180

@@ -7,7 +7,7 @@ from typing import Any
 
 from pyinfra.api import FactBase
 
-from provisioning.clients.systemd import started_before
+from clients.systemd import started_before
 from provisioning.nodes.installations import LIST_LEFT_MARKERS
 
 DEBIAN_SOURCES = "/etc/apt/sources.list.d/debian.sources"

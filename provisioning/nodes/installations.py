@@ -3,7 +3,7 @@
 dpkg syncs the files that it unpacks. Nothing syncs apt's lists, or what the scripts of packages generate.
 """
 
-from provisioning.clients.durable import SYNC
+from clients.durable import SYNC
 from provisioning.nodes.texts import render
 
 # While apt works, it has a file `lists.BOOT` or `packages.BOOT` here. One with another boot's id shows a power cut.

@@ -7,8 +7,8 @@ from pathlib import Path
 from pyinfra import host
 from pyinfra.operations import files, server, systemd
 
+from clients.systemd import started_before
 from environments.roles import Role
-from provisioning.clients.systemd import started_before
 from provisioning.edge import connector
 from provisioning.nodes import facts
 from provisioning.nodes.common import (

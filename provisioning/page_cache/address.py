@@ -8,15 +8,17 @@ from typing import Any
 import requests
 from kubernetes.client.exceptions import ApiException
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.wordpress import WordPressClient
+from common.errors import ActionFailed
+from common.parallel import in_parallel
 from common.poll import DeadlineExceeded, NotYet, poll
+from environments.layout import LABELS, NAME, NAMESPACE, PROBE_PATH
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions.addons import retry_until_done
-from provisioning.actions.machines import in_parallel
-from provisioning.actions.site import LABELS, NAME, NAMESPACE, PROBE_PATH, create_manifests
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from provisioning.clients.wordpress import WordPressClient
+from provisioning.actions.site import create_manifests
 from provisioning.page_cache.layout import HAS_ADDRESS, NODE_PORT, TUNNEL_LISTENER
 from provisioning.target.survey import Survey
 

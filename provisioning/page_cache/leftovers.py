@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from kubernetes.client.exceptions import ApiException
 from requests import codes
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from common.parallel import in_parallel
+from environments.layout import NAMESPACE
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
-from provisioning.actions.site import NAMESPACE
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.page_cache import layout
 from provisioning.page_cache.address import SERVICE
 from provisioning.target.survey import Survey

@@ -9,11 +9,10 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 import typer
 
-from common.errors import expecting
+from clients.ssh import Shell
+from common.errors import ActionFailed, expecting
+from common.parallel import in_parallel
 from environments.model import Machine
-from provisioning.action import ActionFailed
-from provisioning.actions.machines import in_parallel
-from provisioning.clients.ssh import Shell
 from provisioning.page_cache.layout import UNIT, URL_HEADER
 from provisioning.page_cache.names import PUBLIC_KEYS
 from provisioning.session import open_session

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cache
 
+from clients.local_state import State
 from provisioning.actions.package_keys import UsedSource
 from provisioning.actions.preparation import signing_key
-from provisioning.nodes.key_expiry import list_unknown_signers, read_expiry
+from provisioning.openpgp import list_unknown_signers, read_expiry
 from provisioning.remote.findings import Problem, blaming, download
 from provisioning.target.releases import parse_version
-from provisioning.target.state import State
 
 FORMS: Mapping[str, Callable[[bytes], bytes]] = {".gz": gzip.decompress, ".xz": lzma.decompress, "": bytes}
 INDEX = "binary-amd64/Packages"

@@ -7,7 +7,7 @@ from typing import Any
 
 import requests
 
-from provisioning.action import ActionFailed
+from common.errors import ActionFailed
 
 TIMEOUT_S = (5, 20)  # to connect, and to read
 ABSENT = (404, 410)

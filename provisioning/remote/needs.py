@@ -9,20 +9,20 @@ from posixpath import basename
 
 import cloudflare
 
+from clients.cloudflare import Account
+from clients.local_state import State
+from clients.proxmox import HypervisorError
+from clients.redfish import RedfishClient, RedfishError
+from common.errors import ActionFailed
 from environments.model import Bmc, Environment, Machine, Manifest
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.addons import download_manifest, name_flannel_image
 from provisioning.actions.machines import MachineContext, TemplateMade, published_checksum
 from provisioning.actions.package_keys import list_sources
-from provisioning.clients.cloudflare import Account
-from provisioning.clients.proxmox import HypervisorError
-from provisioning.clients.redfish import RedfishClient, RedfishError
 from provisioning.nodes import packages
 from provisioning.remote.apt import Repository
 from provisioning.remote.findings import Problem, blaming, require_file
 from provisioning.remote.registry import check_image
-from provisioning.target.state import State
 
 LOG = logging.getLogger(__name__)
 CONTROLLER_TIMEOUT_S = 8

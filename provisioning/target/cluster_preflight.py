@@ -5,11 +5,11 @@ Each check yields what is missing, with the remedy, and raises HypervisorError.
 
 from collections.abc import Iterator, Sequence
 
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_ha import HaManager
 from environments.model import Environment
 from environments.placement import Placement
 from provisioning.actions.hosts import find_local_drives
-from provisioning.clients.proxmox import ProxmoxClient
-from provisioning.clients.proxmox_ha import HaManager
 
 GUIDE = "docs/hosts.md"
 

@@ -8,12 +8,13 @@ from ipaddress import IPv4Address
 from typing import Any
 from urllib.parse import unquote
 
+from clients.proxmox import Vm, parse_cards
 from common.command import spell
+from common.errors import ActionFailed
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions.machines import size_gib
-from provisioning.clients.proxmox import Vm, parse_cards
 from provisioning.target.disks import find_missing_disks, find_undescribed_disks, format_disk, parse_disks
 from provisioning.target.record import create_record
 from provisioning.target.releases import (

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from environments.model import Machine
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import Shell
 
 ALPHABET = f"./{string.ascii_letters}{string.digits}"  # crypt(5)
 SALT_LENGTH, DIGEST_LENGTH = 16, 86

@@ -10,10 +10,10 @@ import secrets
 from collections.abc import Mapping
 from typing import Any
 
+from clients.local_state import State
+from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
+from common.errors import ActionFailed
 from environments.model import Environment, Machine
-from provisioning.action import ActionFailed
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
-from provisioning.target.state import State
 
 KNOWN_TIMEOUT_S = 5  # for the hypervisor's response, if the runner knows the id already
 DESCRIBED = re.compile(r"^haproof target ([0-9a-f]{12})$", re.MULTILINE)

@@ -18,10 +18,10 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any
 
+from clients.local_state import EnvironmentLocked, LockHolder
+from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, RetryPolicy, select_own_vms
 from common.background import repeating
 from environments.model import Environment
-from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, RetryPolicy, select_own_vms
-from provisioning.target.state import EnvironmentLocked, LockHolder
 
 LOG = logging.getLogger(__name__)
 EXPIRY_S, RENEWAL_S, RETRY_S = 180, 60, 10

@@ -4,9 +4,9 @@ import logging
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 
+from clients.proxmox import ProxmoxClient
 from environments.model import Environment, Machine
 from provisioning.actions.machines import format_name_servers
-from provisioning.clients.proxmox import ProxmoxClient
 
 LOG = logging.getLogger(__name__)
 TAILSCALE = "100.100.100.100"  # served by the client on the host itself

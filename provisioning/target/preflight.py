@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from clients.proxmox import PARSE_ERRORS, HypervisorError, locate_machines
+from common.errors import ActionFailed
 from environments.model import Machine
 from environments.placement import place_machines
-from provisioning.action import ActionFailed
 from provisioning.actions.machines import MachineContext, find_conflicts, list_vms
-from provisioning.clients.proxmox import PARSE_ERRORS, HypervisorError, locate_machines
 from provisioning.target.cluster_preflight import (
     check_cluster,
     check_groups_migrated,

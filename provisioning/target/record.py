@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from pydantic import HttpUrl
 
 from common.formats import FORMAT
+from common.parallel import in_parallel
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
 from provisioning.target.survey import DATA_ROLES, RECORD, Survey
 
 

@@ -3,8 +3,8 @@
 import re
 from collections.abc import Iterator, Mapping
 
+from clients.ssh import Shell
 from environments.model import Environment, Machine
-from provisioning.clients.ssh import Shell
 from provisioning.target.survey import Contents
 
 GUIDE = "docs/versions.md"

@@ -7,15 +7,16 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
+from clients.proxmox import ProxmoxClient, Vm, select_own_vms
+from clients.ssh import HostKeyChanged, Shell, Unreachable
+from common.errors import ActionFailed
 from common.formats import explain_newer
+from common.parallel import in_parallel
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
-from provisioning.action import ActionFailed
-from provisioning.actions.machines import REMOVED_TAG, in_parallel
+from provisioning.actions.machines import REMOVED_TAG
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.sql_node import MYSQL_COMMAND
-from provisioning.clients.proxmox import ProxmoxClient, Vm, select_own_vms
-from provisioning.clients.ssh import HostKeyChanged, Shell, Unreachable
 from provisioning.nas.jobs import DEFINE_WITHOUT_NAS, MOVE_RECORD, NAS_RECORD
 from provisioning.page_cache.layout import RULES_UNIT_FILE
 

@@ -11,12 +11,12 @@ import pytest
 from pytest_bdd import given, then, when
 
 from chaos.evaluation.drill import DrillResult
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster, unready_nodes, unready_workloads
+from clients.pods import read_etcd
 from common.verdict import NotApplicable
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.addons import METALLB_NAMESPACE, WORKER_LABEL
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster, unready_nodes, unready_workloads
-from provisioning.clients.pods import read_etcd
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.drills import visitors_throughout

@@ -4,10 +4,10 @@ import re
 
 from pytest_bdd import then, when
 
-from certificate.tolerances import PAGE_RESPONSE_MAX_S
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from environments.layout import NAMESPACE
 from provisioning.actions.addons import DNS_LABEL
-from provisioning.actions.site import NAMESPACE
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from results.tolerances import PAGE_RESPONSE_MAX_S
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod, describe_state, retry_until, run_in_pods
 

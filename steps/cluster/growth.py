@@ -8,19 +8,21 @@ from itertools import chain
 import pytest
 from pytest_bdd import then, when
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.proxmox import ProxmoxClient, select_own_vms
+from clients.reachability import is_responding
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import Action, ActionFailed
+from provisioning.action import Action
 from provisioning.actions.addons import WorkersLabelled
 from provisioning.actions.kubeadm import Kubeadm, NodesJoined
-from provisioning.actions.machines import MachineContext, is_responding, list_creation_actions
+from provisioning.actions.machines import MachineContext, list_creation_actions
 from provisioning.actions.package_keys import PackageKeysChecked
 from provisioning.actions.preparation import NodesPrepared
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from provisioning.clients.proxmox import ProxmoxClient, select_own_vms
-from provisioning.clients.ssh import Shell
 from provisioning.session import Session
 from provisioning.target.survey import Survey
 from steps.cluster.cluster import each_takes_pods, list_unready_nodes

@@ -10,8 +10,8 @@ import pytest
 from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 from common.poll import NotYet, poll
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 
 LABEL = "haproof/run-by"
 GONE_TIMEOUT_S = 120

@@ -12,16 +12,16 @@ from kubernetes import client
 from pytest_bdd import then, when
 
 from certificate.outlook import Outlook
+from clients.kubernetes import Cluster
 from common.verdict import Emulated
 from environments.model import Environment, Machine
 from environments.roles import KUBERNETES_UNITS, Role
-from provisioning.clients.kubernetes import Cluster
 from provisioning.page_cache.layout import RESETS_UNIT
 from provisioning.page_cache.layout import UNIT as CACHE_UNIT
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.guests import Guests
-from steps.outlook.fixes import list_warnings
+from steps.latent_faults.fixes import list_warnings
 
 # The kernel and the firmware reserve some memory: 3 % of 4 GiB on KVM, more for smaller machines.
 MEMORY_SEEN_MIN = 0.9

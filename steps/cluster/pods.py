@@ -9,11 +9,11 @@ from typing import Any
 from kubernetes import client
 from pytest_bdd import given, then, when
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.pods import execute
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Environment
 from environments.roles import Role
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from provisioning.clients.pods import execute
 from steps.assertions import assert_no_failures
 
 IMAGE = "registry.k8s.io/e2e-test-images/busybox:1.36.1-1"

@@ -8,11 +8,11 @@ from typing import Any
 from kubernetes import client
 from pytest_bdd import given, then, when
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable
 from environments.model import AddressRange, Environment
 from environments.roles import Role
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.namespaces import Namespaces
 from steps.cluster.pods import PORT, Pod, build_web_server, retry_until, run_in_pods, wait_for_pods

@@ -11,17 +11,17 @@ import pytest
 import requests
 from pytest_bdd import given, then
 
-from common.verdict import NotTested
-from environments.model import Environment
-from provisioning.clients.cloudflare import PROTECTED, Account
-from provisioning.clients.public import PublicHost, PublicResponse, redirects_to_login
-from provisioning.clients.wordpress import (
+from clients.cloudflare import PROTECTED, Account
+from clients.public import PublicHost, PublicResponse, redirects_to_login
+from clients.wordpress import (
     BEHIND_TLS,
     ApplicationPassword,
     WordPressClient,
     WordPressError,
     summarize_page,
 )
+from common.verdict import NotTested
+from environments.model import Environment
 from provisioning.edge.forms import list_guards
 from provisioning.edge.publish import build_people_policy, build_suite_policy
 from steps.assertions import assert_no_failures, failure_unless

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.poll import NotYet, poll
 from common.verdict import NotTested
 from environments.model import Machine
-from provisioning.action import ActionFailed
 from provisioning.actions.ndb import DATA_DIRECTORY, NdbCluster
 from provisioning.actions.sql_node import Database
-from provisioning.clients.ssh import Shell
 from provisioning.session import Session
 
 MANAGEMENT_PORT, DATA_PORT, SQL_PORT = 11186, 11861, 33306

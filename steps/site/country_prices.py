@@ -8,10 +8,10 @@ from itertools import islice
 from pytest_bdd import when
 
 from certificate.outlook import Outlook
-from chaos.page_cache import connect_reader
+from clients.wordpress import WordPressClient
 from common.page_cache import BYPASS_HEADERS
 from environments.model import Environment
-from provisioning.clients.wordpress import WordPressClient
+from health.page_cache import connect_reader
 from provisioning.page_cache.crawler import CRAWL_HEADER
 
 COUNTRY_HEADER = "CF-IPCountry"

@@ -10,13 +10,13 @@ from pytest_bdd import given, then, when
 
 from chaos.drills import DRILLS
 from chaos.record.ledger import TABLE_PREFIX
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from common.poll import poll
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.ndb import MemberState, NdbCluster, has_joined
 from provisioning.actions.sql_node import ACCESS_DENIED, RESERVED_IDS, Database, MysqlAccount, quote_sql
-from provisioning.clients.ssh import CommandResult
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.drills import DrillRunner

@@ -9,12 +9,12 @@ import requests
 from bs4 import BeautifulSoup
 from pytest_bdd import given, then
 
+from clients.private_route import Route
+from clients.public import PublicHost
+from clients.wordpress import BEHIND_TLS, WordPressClient, summarize_page
 from common.verdict import NotApplicable, NotTested
 from environments.model import Environment
 from environments.secret import Secret
-from provisioning.clients.private_route import Route
-from provisioning.clients.public import PublicHost
-from provisioning.clients.wordpress import BEHIND_TLS, WordPressClient, summarize_page
 from steps.assertions import assert_no_failures, failure_unless
 from steps.site.scripts import TemporaryFiles
 from steps.site.wordpress import MARK, SiteEditor, create_visitor, read_page

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 import requests
 from pytest_bdd import given, then, when
 
+from clients.wordpress import summarize_page
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable
 from environments.model import Environment
-from provisioning.clients.failed_searches import list_failed_searches
-from provisioning.clients.wordpress import summarize_page
+from provisioning.failed_searches import list_failed_searches
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod

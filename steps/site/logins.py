@@ -11,15 +11,15 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from pytest_bdd import given, then, when
 
 from certificate.pytest_plugin import get_template
+from clients.access import PIN_LIFE_S, InboxClient, outline_page
+from clients.cloudflare import PERMISSION_DENIED, ServiceToken
+from clients.pins import PinSource, open_pin_source
+from clients.public import PublicHost, PublicResponse, redirects_to_login
+from clients.wordpress import summarize_page
 from common.verdict import NotTested
 from environments.edge_gaps import EXPIRY_SCENARIO, EdgeNeed
 from environments.model import Environment
 from environments.secret import Secret
-from provisioning.clients.access import PIN_LIFE_S, InboxClient, outline_page
-from provisioning.clients.cloudflare import PERMISSION_DENIED, ServiceToken
-from provisioning.clients.pins import PinSource, open_pin_source
-from provisioning.clients.public import PublicHost, PublicResponse, redirects_to_login
-from provisioning.clients.wordpress import summarize_page
 from provisioning.edge.publish import load_suite_token
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless

@@ -4,9 +4,9 @@ from pytest_bdd import then
 
 from certificate.verdict import select_deciding_finding
 from chaos.evaluation.drill import DrillResult
+from common.errors import ActionFailed
 from common.verdict import Inconclusive
 from environments.model import Machine
-from provisioning.action import ActionFailed
 from provisioning.actions.site import read_place
 from provisioning.nas.client import SERVERS, is_client
 from provisioning.nas.folder import NasFolder

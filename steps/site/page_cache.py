@@ -19,8 +19,8 @@ from certificate.outlook import Outlook
 from certificate.promises import applies_to, needs_nas, needs_page_cache
 from certificate.pytest_plugin import get_template
 from chaos.drills import DRILLS
-from chaos.page_cache import connect_reader
 from chaos.record.browser import CONSENT_COOKIE
+from clients.wordpress import Post, WordPressClient, summarize_page
 from common import background
 from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
@@ -31,7 +31,7 @@ from diagnosis.cause import Conclusion, SiteState
 from diagnosis.checks import ANSWER_S, diagnose
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Environment, Machine
-from provisioning.clients.wordpress import Post, WordPressClient, summarize_page
+from health.page_cache import connect_reader
 from provisioning.page_cache.crawler import CRAWL_HEADER, OUTSIDE_ADDRESS, REASON_HEADER
 from steps.assertions import assert_no_failures, failure_unless
 from steps.drills import DrillRunner

@@ -3,10 +3,10 @@
 import pytest
 from pytest_bdd import then
 
-from chaos.part_state import HEALTHY_STATE
-from chaos.state import TargetState, is_late
 from common.poll import NotYet, poll
 from diagnosis.trace import Tracer
+from health.built import TargetState, is_late
+from health.part_state import HEALTHY_STATE
 from provisioning.session import Session
 
 TRACE_TIMEOUT_S, TIMEOUT_S = 40, 90

@@ -6,10 +6,10 @@ from dataclasses import dataclass, field, replace
 
 import requests
 
+from clients.access import PIN_LIFE_S, AccessLogin
+from clients.pins import PinSource
+from clients.public import PublicHost
 from common.poll import poll
-from provisioning.clients.access import PIN_LIFE_S, AccessLogin
-from provisioning.clients.pins import PinSource
-from provisioning.clients.public import PublicHost
 
 ADMINISTRATION = "/wp-admin/"
 EXPIRY_MARGIN_S = 10  # the clocks of Cloudflare's servers may differ

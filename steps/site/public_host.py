@@ -6,16 +6,16 @@ import pytest
 import requests
 from pytest_bdd import given, then
 
-from chaos.page_cache import get_from_wordpress
+from clients.cloudflare import Account
+from clients.outside import Outside, OutsideUnusable, open_outside
+from clients.public import PublicHost, PublicResponse
+from clients.wordpress import read_title, summarize_page
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import Emulated, NotApplicable, NotTested
 from environments.edge_gaps import EdgeNeed, forecast_edge_gaps
 from environments.model import NO_EDGE, Environment, Machine
 from environments.roles import Role
-from provisioning.clients.cloudflare import Account
-from provisioning.clients.outside import Outside, OutsideUnusable, open_outside
-from provisioning.clients.public import PublicHost, PublicResponse
-from provisioning.clients.wordpress import read_title, summarize_page
+from health.page_cache import get_from_wordpress
 from provisioning.edge.connector import UNIT
 from provisioning.edge.publish import build_ingress_rules
 from provisioning.session import Session

@@ -16,10 +16,12 @@ from pytest_bdd import given, then, when
 
 from certificate.history.figures import RESTORE_FILE
 from certificate.pytest_plugin import EVIDENCE
+from clients.proxmox import ProxmoxClient
+from clients.ssh import CommandResult, Shell
+from common.errors import ActionFailed
 from common.verdict import NotApplicable
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.machines import MachineContext, list_creation_actions
 from provisioning.actions.package_keys import list_sources, require_valid_key
 from provisioning.actions.preparation import apt_source
@@ -38,8 +40,6 @@ from provisioning.backup.restore import (
     restore_files,
 )
 from provisioning.backup.settings import create_access_files, write_files
-from provisioning.clients.proxmox import ProxmoxClient
-from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.nodes.texts import SQL_PACKAGES, render
 from provisioning.php import extra_configuration
 from provisioning.session import Session

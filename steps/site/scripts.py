@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from provisioning.actions.site import NAMESPACE
-from provisioning.clients.kubernetes import Cluster
-from provisioning.clients.pods import execute
+from clients.kubernetes import Cluster
+from clients.pods import execute
+from environments.layout import NAMESPACE
 from provisioning.php import read_code
 from steps.cluster.pods import Pod
 from steps.site.wordpress import AS_SITE, FILES, MARK

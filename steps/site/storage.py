@@ -10,13 +10,13 @@ from pathlib import PurePosixPath
 import pytest
 from pytest_bdd import given, then, when
 
+from clients.ssh import CommandResult, Shell
+from common.parallel import in_parallel
 from common.verdict import NotApplicable, NotTested
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
 from provisioning.actions.preparation import nfs_job
 from provisioning.actions.site import read_place
-from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.nas.jobs import AS_SITE
 from provisioning.nas.place import Place
 from provisioning.session import Session

@@ -4,10 +4,10 @@ from datetime import UTC, datetime, timedelta
 
 from pytest_bdd import given, then
 
+from clients.kubernetes import Cluster
 from common.verdict import NotApplicable, NotTested
 from environments.model import Environment
 from provisioning.actions.updates import read_releases
-from provisioning.clients.kubernetes import Cluster
 from steps.cluster.pods import Pod
 
 UPDATE_GRACE = timedelta(days=1)  # WordPress looks for updates every 12 hours

@@ -16,18 +16,18 @@ import yaml
 from pytest_bdd import given, then, when
 
 from chaos.record.services import FRONT_PAGE
+from clients.arp import find_owners
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.proxmox import ProxmoxClient, parse_cards
+from clients.public import PublicResponse
+from clients.wordpress import WordPressClient, summarize_page
 from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable, NotTested
+from environments.layout import NAMESPACE
 from environments.model import Environment, Machine
 from provisioning.actions.addons import METALLB_NAMESPACE
 from provisioning.actions.metallb_key import SPEAKER
-from provisioning.actions.site import NAMESPACE
-from provisioning.clients.arp import find_owners
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from provisioning.clients.proxmox import ProxmoxClient, parse_cards
-from provisioning.clients.public import PublicResponse
-from provisioning.clients.wordpress import WordPressClient, summarize_page
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod, describe_state

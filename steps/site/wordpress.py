@@ -13,16 +13,17 @@ from kubernetes.client.exceptions import ApiException
 from pytest_bdd import given, then, when
 
 from chaos.drills import DRILLS
-from chaos.page_cache import connect_to_wordpress
 from chaos.record.ledger import PREFIX, delete_leftovers
+from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
+from clients.private_route import Route
+from clients.wordpress import Media, Post, WordPressClient, png, read_title
 from common.page import explain_incomplete_page
 from common.poll import DeadlineExceeded, NotYet, poll
+from environments.layout import NAME, NAMESPACE, SELECTOR
 from environments.model import Environment
 from environments.roles import Role
-from provisioning.actions.site import CLAIM, NAME, NAMESPACE, SELECTOR, VOLUME, create_private_route, site_pods
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
-from provisioning.clients.private_route import Route
-from provisioning.clients.wordpress import Media, Post, WordPressClient, png, read_title
+from health.page_cache import connect_to_wordpress
+from provisioning.actions.site import CLAIM, VOLUME, create_private_route, site_pods
 from provisioning.nas.place import Place
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless

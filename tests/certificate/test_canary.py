@@ -16,10 +16,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from certificate.output.attestation import verify
-from certificate.output.redaction import Redactor
 from common.redaction import HIDDEN
 from environments.load import find_environment
 from environments.secret import Secret
+from results.redaction import Redactor
 from tests.leaks import find_leaking_processes, find_leaks, find_secrets, watch_processes
 
 ROOT = Path(__file__).parents[2]
@@ -56,7 +56,7 @@ from certificate.pytest_plugin import EVIDENCE
 from certificate.verdict import NotTested
 from environments.load import find_environment, load_environment
 from provisioning.session import Session
-from provisioning.target.state import State
+from clients.local_state import State
 
 scenarios(".")
 
@@ -104,7 +104,7 @@ def write_drill_files(forms, evidence_folder, request):
 CONFTEST = """
 import certificate.history.figures
 import certificate.versions
-from provisioning.clients.proxmox import ProxmoxClient
+from clients.proxmox import ProxmoxClient
 
 # There is no target to query.
 ProxmoxClient.vms = lambda client: {}

@@ -24,17 +24,17 @@ from certificate.history.figures import FRONT_PAGE, collect_drill_figures, colle
 from certificate.history.trend import compare_figures, effect
 from certificate.output.attestation import FILE, PUBLIC_KEY, NotSigned, ensure_own_key, sign, verify
 from certificate.output.evidence import Evidence, write_reports
-from certificate.output.redaction import Redactor
 from certificate.promises import Promise
 from certificate.record import PromiseRecord, Record, ScenarioRecord, Software
 from certificate.verdict import NOT_SELECTED, EvaluatedPromise, Outcome, decide_outcome, summarize_promises
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from common.redaction import HIDDEN
 from common.verdict import Finding, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import CommandResult
+from results.redaction import Redactor
 from tests.load.test_load_generator import site, url
 from tests.support.neighbour import write_neighbour
 
@@ -552,7 +552,7 @@ CONFTEST = """
 import pytest
 from environments.load import find_environment, load_environment
 from provisioning.session import Session
-from provisioning.target.state import State
+from clients.local_state import State
 
 def pytest_addoption(parser):
     parser.addoption("--env")
@@ -624,7 +624,7 @@ class Project:
 @pytest.fixture
 def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr("certificate.versions.read_component_versions", lambda _: {})
-    monkeypatch.setattr("provisioning.clients.proxmox.ProxmoxClient.vms", lambda _: {})
+    monkeypatch.setattr("clients.proxmox.ProxmoxClient.vms", lambda _: {})
     monkeypatch.setattr("certificate.history.figures.measure_front_page", lambda _: {FRONT_PAGE: 54.0})
     monkeypatch.setenv("XDG_STATE_HOME", str(pytester.path / "state"))
     monkeypatch.setenv("XDG_DATA_HOME", str(pytester.path / "data"))

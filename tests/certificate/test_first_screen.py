@@ -12,9 +12,9 @@ from certificate.output.page import render_certificate
 from certificate.output.terminal import write_outcome
 from certificate.record import TOO_SLOW, MachineRecord, Notice, Record
 from certificate.worst_loss import describe_lost_writes
-from certificate.writes import summarize_writes
 from chaos.evaluation.report import build_verdict, format_result
 from common.verdict import Verdict
+from results.writes import summarize_writes
 from tests.support.drill_records import DATA, EDITORS, PAGES, READERS, SITE, Loss
 from tests.support.planned_records import built, judge
 

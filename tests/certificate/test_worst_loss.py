@@ -8,13 +8,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from certificate.impact import VisitorLoss
 from certificate.limits import find_design_limits, list_irreplaceable
 from certificate.output.terminal import write_outcome
 from certificate.record import Record
 from certificate.verdict import Outcome
 from certificate.worst_loss import describe_worst_loss
 from environments.load import find_environment, load_environment
+from results.impact import VisitorLoss
 
 UNTIL_BACK = "without srv-nfs01, WordPress is down until it is back"
 

@@ -16,11 +16,11 @@ from chaos.evaluation.report import build_verdict, format_result
 from chaos.record import logs, pressure, services
 from chaos.record.history import LOGS, Aborted, History, Phase, Pressure, ProbeResult, StateChange, TimeLimit
 from chaos.record.probe import ApiProbe, PageProbe, UrlProbe, run_probe
+from clients.ssh import Unreachable
 from common import core_speed
 from common.cdn import explain_stored
 from common.poll import poll
 from common.verdict import Verdict
-from provisioning.clients.ssh import Unreachable
 from tests.support.drill_records import PAGES, READERS, SITE, WITH_CACHE_S, Loss, create_record, evaluate, load
 from tests.support.planned_records import built, judge
 from tests.support.served import run_server

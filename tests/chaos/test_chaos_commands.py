@@ -27,11 +27,11 @@ from chaos.record.probe import ProbePlan, TcpProbe
 from chaos.record.recorder import RecorderFailed, start_recorder
 from chaos.record.sql import SiteDatabase
 from chaos.record.workload import EditorLogin, RowWriter, WritePlan
-from chaos.timers import Timers
+from clients.local_state import EnvironmentLocked, State
 from common.cpu_priority import prioritize_session
 from common.poll import NotYet, poll
 from provisioning.session import Session
-from provisioning.target.state import EnvironmentLocked, State
+from results.timers import Timers
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS, create_programs
 from tests.chaos.test_chaos_judgement import budget, history, power_cut, probes, to_text
 
@@ -331,7 +331,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from chaos.faults import healer
 from chaos.faults.journal import Journal
-from provisioning.target.state import State
+from clients.local_state import State
 state = State(Path(sys.argv[1]))
 @contextmanager
 def locked(doing, force):

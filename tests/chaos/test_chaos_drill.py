@@ -16,7 +16,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from chaos import monitor, runner, state
+from chaos import monitor, runner
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
@@ -25,7 +25,6 @@ from chaos.evaluation.report import format_result
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import FilterFault
 from chaos.faults.scripts import READ_DROPPED
-from chaos.part_state import HEALTHY_STATE
 from chaos.planning import DrillNotStarted, describe_plan, select_targets
 from chaos.record import pressure, services, silence
 from chaos.record.help import FRESH_PORTS, read_help
@@ -48,15 +47,17 @@ from chaos.record.ledger import DrillData
 from chaos.record.rates import Rates
 from chaos.runner import DrillRun
 from chaos.schedule import create_drill
-from chaos.services import PUBLIC, VISITORS
-from chaos.timers import Budget, Timers
+from clients.proxmox import HypervisorError
+from common.errors import ActionFailed
 from common.poll import poll
 from common.verdict import Finding, NotApplicable, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Chaos, Edge, Environment
-from provisioning.action import ActionFailed
-from provisioning.clients.proxmox import HypervisorError
+from health import built as state
+from health.part_state import HEALTHY_STATE
 from provisioning.session import Session
+from results.services import PUBLIC, VISITORS
+from results.timers import Budget, Timers
 from steps.drills import DrillRunner, check_downtime
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS, MACHINES, Powers, compute_budgets
 from tests.common.test_interrupts import discard_interrupt, replace_interrupt

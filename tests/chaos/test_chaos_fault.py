@@ -17,18 +17,19 @@ from chaos.drills import DRILLS, Drill
 from chaos.faults import scripts
 from chaos.faults.journal import HealFailed, Journal, PendingHeal
 from chaos.faults.kinds import KINDS, FaultTarget, HypervisorFault, ShellFault
-from chaos.faults.selection import RoleSnapshot, TargetUnavailable
+from chaos.faults.selection import TargetUnavailable
 from chaos.limits import build_time_limit, outlast_takeovers
 from chaos.planning import count_machines_down, list_targets, select_targets
-from chaos.state import TargetState
-from chaos.timers import Budget, Timers, longest
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
 from environments.model import Machine
 from environments.placement import place_machines
 from environments.roles import Role
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import CommandResult
+from health.built import TargetState
+from health.roles import RoleSnapshot
 from provisioning.session import Session
+from results.timers import Budget, Timers, longest
 from tests.support import powers
 
 ENVIRONMENT = load_environment(find_environment("lab"))

@@ -15,20 +15,20 @@ from chaos.faults import hosts, marks
 from chaos.faults.heal import heal_target
 from chaos.faults.journal import HealFailed, Journal, PendingHeal
 from chaos.faults.owner import Owner
-from chaos.faults.selection import RoleSnapshot
-from chaos.part_state import HEALTHY_STATE
 from chaos.planning import forecast_gaps, plan_rounds
 from chaos.runner import plan_drill
-from chaos.timers import Timers, data_node_unreachable, in_sequence, sql_node_lost
+from clients.proxmox import OFFLINE, locate_machines
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.verdict import NotTested, Verdict
 from diagnosis.cause import Analysis, Checks, MachineReport
 from environments.placement import place_machines
+from health.part_state import HEALTHY_STATE
+from health.roles import RoleSnapshot
 from nightly.rotation import list_due_drills
-from provisioning.action import ActionFailed
-from provisioning.clients.proxmox import OFFLINE, locate_machines
-from provisioning.clients.ssh import Shell
 from provisioning.session import Session
 from provisioning.target.identity import identify_target
+from results.timers import Timers, data_node_unreachable, in_sequence, sql_node_lost
 from tests.support.drill_records import DATA, FILES, HEALTHY, PAGES, SITE, Loss, certify, create_record, evaluate
 from tests.support.hosts import HOSTS, load_cluster, serve_site
 

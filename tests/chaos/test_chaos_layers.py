@@ -10,18 +10,18 @@ from typing import Any, cast
 
 import pytest
 
-from chaos import state as target_state
 from chaos.record import services
 from chaos.record.ledger import DrillData, list_uploads
 from chaos.record.services import FRONT_PAGE, PATH, create_visitor_probes
-from chaos.services import PAGES, VISITORS
+from clients import pods
+from clients.proxmox import Vm
+from clients.ssh import CommandResult
 from common.poll import NotYet
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.clients import pods
-from provisioning.clients.proxmox import Vm
-from provisioning.clients.ssh import CommandResult
+from health import built as target_state
 from provisioning.session import Session
+from results.services import PAGES, VISITORS
 from tests.chaos.test_chaos_fault import ENVIRONMENT, Powers, create_programs, create_target
 
 PREFIX = "haproof-drill-7-"

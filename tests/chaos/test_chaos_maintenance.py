@@ -9,8 +9,9 @@ from chaos.drills import DRILLS
 from chaos.evaluation.injected import list_injected_faults
 from chaos.maintenance import MAINTENANCE, RecordedSteps, prepare_maintenance
 from chaos.planning import DrillNotStarted
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 
 LAB = load_environment(find_environment("lab"))
 SESSION = SimpleNamespace(environment=LAB)

@@ -7,23 +7,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from certificate.impact import Impact
 from certificate.limits import describe_page_cache
 from certificate.output.page import render_certificate
 from certificate.verdict import Outcome
-from chaos import page_cache
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, FaultStep
 from chaos.evaluation.report import build_verdict, format_result, write_report
-from chaos.faults.selection import RoleSnapshot, select_machines
-from chaos.part_state import HEALTHY_STATE
+from chaos.faults.selection import select_machines
 from chaos.record import services
 from chaos.record.history import CLOUDFLARE, EMULATED, FILE, History, StateChange
 from chaos.record.probe import PageProbe, run_probe
 from chaos.schedule import create_drill
-from chaos.services import ORIGIN, READERS
-from chaos.state import CACHES, METALLB
-from chaos.timers import NO_OUTAGE, Timers
+from clients.local_state import State
+from clients.public import PublicHost, PublicResponse
+from clients.wordpress import WordPressClient
 from common.poll import DeadlineExceeded
 from common.verdict import Verdict
 from diagnosis import checks as status
@@ -31,12 +28,16 @@ from diagnosis.cause import Analysis, Checks, MachineReport, SiteState
 from diagnosis.output import parts
 from environments.placement import place_machines
 from environments.roles import Role
-from provisioning.clients.public import PublicHost, PublicResponse
-from provisioning.clients.wordpress import WordPressClient
+from health import page_cache
+from health.built import CACHES, METALLB
+from health.part_state import HEALTHY_STATE
+from health.roles import RoleSnapshot
 from provisioning.session import Session
-from provisioning.target.state import State
+from results.impact import Impact
+from results.services import ORIGIN, READERS
+from results.timers import NO_OUTAGE, Timers
 from tests.chaos.test_chaos_fault import create_target
-from tests.chaos.test_chaos_status import PARTS
+from tests.diagnosis.test_status import PARTS
 from tests.support import certified
 from tests.support.drill_records import HEALTHY, SITE, Loss, certify, create_record, evaluate, load
 from tests.support.live_cache import IGNORE_COOKIES, run_cache, run_pages

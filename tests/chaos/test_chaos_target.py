@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.faults.selection import CANDIDATES, NoSuchTarget, TargetUnavailable, select_machines
-from chaos.timers import (
+from clients.ssh import CommandResult
+from results.timers import (
     Timers,
     address_takeover,
     data_node_disk_full,
@@ -18,7 +19,6 @@ from chaos.timers import (
     endpoints_dropped,
     suspicion_s,
 )
-from provisioning.clients.ssh import CommandResult
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS, create_target
 
 

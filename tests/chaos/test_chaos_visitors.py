@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from certificate.impact import Impact
-from certificate.names import name_component, name_service
 from chaos.drills import DRILLS
 from chaos.evaluation import report
 from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.visitors import measure_impact
 from chaos.record.history import Event, History, StateChange
+from results.impact import Impact
+from results.names import name_component, name_service
 from tests.chaos.test_chaos_fault import ENVIRONMENT
 from tests.chaos.test_chaos_judgement import budget, failed_probes, history, power_cut, probes
 from tests.support.certified import LOST, events, write_drill

@@ -9,9 +9,9 @@ import pytest
 import requests
 
 from chaos.faults import hosts
+from clients import redfish
+from clients.redfish import ControllerBusy, ControllerSilent, RedfishError
 from common.poll import NotYet
-from provisioning.clients import redfish
-from provisioning.clients.redfish import ControllerBusy, ControllerSilent, RedfishError
 from tests.support.hosts import serve_site
 
 

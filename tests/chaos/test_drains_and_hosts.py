@@ -7,7 +7,6 @@ from chaos.evaluation.report import format_result, write_report
 from chaos.existing import drills
 from chaos.existing.gate import FaultRefused, Gate
 from chaos.existing.runner import SiteDrillRun
-from chaos.existing.state import SiteState
 from chaos.faults import hosts
 from chaos.faults.drain import evict_pods
 from chaos.faults.healer import start_healer
@@ -15,6 +14,7 @@ from chaos.faults.journal import Journal
 from chaos.record.history import History
 from common.verdict import NotTested, Verdict
 from existing.cluster.session import open_site
+from health.existing import SiteState
 from tests.support.clusters import sound
 from tests.support.existing_site import serve_site
 from tests.support.lab_client import SECRET, TOKEN

@@ -18,23 +18,23 @@ from chaos.evaluation.service import ServiceResult
 from chaos.existing import drills, runner
 from chaos.existing.ledger import SiteData
 from chaos.existing.report import format_machine_table
-from chaos.existing.state import SiteState
 from chaos.faults import cutoff
 from chaos.faults.healer import start_healer
 from chaos.faults.journal import Journal
 from chaos.faults.kinds import KINDS, PodFault
 from chaos.own.drills import load_own_drills
 from chaos.own.feature import FeatureInvalid
-from chaos.part_state import HEALTHY_STATE
 from chaos.record.probe import ProbePlan, run_probe
+from clients.ssh import Shell
+from common.errors import ActionFailed
 from common.poll import poll
 from common.verdict import Finding, NotTested, Verdict
 from existing.cluster.session import SiteSession, open_site
+from health.existing import SiteState
+from health.part_state import HEALTHY_STATE
 from nightly.rotation import list_due_drills
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import Shell
 from steps.drills import DrillRunner
-from steps.own_site import list_site_scenarios
+from steps.existing_site import list_site_scenarios
 from tests.support import short_drills
 from tests.support.existing_site import LOCAL, PASSWORD, make_deployment, make_objects, serve_by_https, serve_site
 from tests.support.lab_client import SECRET, TOKEN, LabClient

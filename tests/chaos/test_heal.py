@@ -17,11 +17,11 @@ from chaos.existing import drills
 from chaos.faults import drain, marks
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.kinds import KINDS
+from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.ssh import Shell
 from common.verdict import NotTested
 from existing.cluster.session import open_site
 from lab.pve import role
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
-from provisioning.clients.ssh import Shell
 from tests.chaos.test_drains_and_hosts import ALLOWED, is_cordoned, plan
 from tests.chaos.test_existing_site_drills import pve, run_short_drill, session_with_ssh, site  # noqa: F401 - fixtures
 from tests.chaos.test_marks import cut_power, killed, served, session  # noqa: F401 - fixtures
@@ -154,7 +154,7 @@ def test_drain_is_undone_although_the_site_cannot_be_discovered(served):
 
 
 def test_journal_is_healed_without_facts_while_the_api_is_down(served, session, monkeypatch):
-    monkeypatch.setattr("provisioning.clients.kube_retry.REPEAT_MAX_S", 0.5)
+    monkeypatch.setattr("clients.kube_retry.REPEAT_MAX_S", 0.5)
     Journal(session.state.journal_file).add([PendingHeal("power cut", 101)])
     session.hypervisor.stop(101)
     next(session.state.folder.glob("facts-*.json")).write_text("")

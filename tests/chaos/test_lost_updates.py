@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from chaos.evaluation.updates import summarize_updates
 from chaos.record.history import UPDATE, History, ReadResult, SaveResult, WriteResult
 from chaos.record.updates import Updates
+from clients.wordpress import WordPressClient
 from common.verdict import Verdict
-from provisioning.clients.wordpress import WordPressClient
 from tests.support.drill_records import DATA, STEADY_S, Loss, create_record, evaluate
 
 

@@ -12,9 +12,9 @@ from chaos.existing import drills
 from chaos.faults import drain, marks, owner
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.owner import Owner
+from clients.proxmox import HypervisorError, ProxmoxClient
 from common.poll import poll
 from existing.cluster.session import open_site
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
 from tests.chaos.test_drains_and_hosts import ALLOWED, inject, is_cordoned, plan
 from tests.chaos.test_existing_site_drills import pve, site  # noqa: F401 - fixtures
 

@@ -22,12 +22,12 @@ from chaos.own.sentences import SENTENCES, format_sentences, match_sentence
 from chaos.planning import list_targets, plan_rounds, select_targets
 from chaos.record.history import History, StateChange
 from chaos.record.scenario import SCENARIO
-from chaos.services import PAGES
-from chaos.timers import Timers
 from common.verdict import NotTested, Verdict
 from environments.load import FOLDER
 from environments.roles import Role
 from nightly.runs import Commands
+from results.services import PAGES
+from results.timers import Timers
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS
 from tests.sabotage.features import FEATURES
 from tests.support import drill_records

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from certificate.tolerances import STEADY_S
 from chaos.record import rates, services
 from chaos.record.rates import Rates, choose_rates
+from clients.ssh import Unreachable
 from environments.load import find_environment, load_environment
-from provisioning.clients.ssh import Unreachable
+from results.tolerances import STEADY_S
 
 
 def run_here(_, script):

@@ -11,7 +11,7 @@ import pytest
 from chaos.faults import healer
 from chaos.faults.healer import SharedHealer
 from chaos.faults.journal import Journal, PendingHeal
-from provisioning.target.state import State
+from clients.local_state import State
 from tests.chaos.test_chaos_fault import create_programs
 
 

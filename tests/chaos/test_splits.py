@@ -8,10 +8,11 @@ from chaos.drills import DRILLS
 from chaos.evaluation.report import build_verdict
 from chaos.faults.kinds import KINDS, FaultTarget, ShellFault
 from chaos.faults.selection import TargetUnavailable
-from chaos.part_state import NO_RESPONSE
-from chaos.record.history import OWNERS, History, StateChange, StoredItem, WriteResult
+from chaos.record.history import History, StateChange, StoredItem, WriteResult
 from common.verdict import Verdict
 from environments.sections.nightly import ExtraDrill
+from health.part_state import NO_RESPONSE
+from results.services import OWNERS
 from tests.support.drill_records import DATA, STEADY_S, Loss, create_record, evaluate, load, plan
 
 DRILL, ADDRESS = "sql-one-way-partition", "192.0.2.7"

@@ -12,10 +12,10 @@ from common.poll import poll
 from diagnosis.cause import SiteState
 from diagnosis.checks import build_report_script, parse_machine_report
 from environments.roles import Role
-from provisioning.clients import disks
+from provisioning import disks
 from steps.durability import STALL
 from tests.chaos.test_chaos_fault import ENVIRONMENT
-from tests.chaos.test_chaos_status import HEALTHY, analyze
+from tests.diagnosis.test_status import HEALTHY, analyze
 
 NODE = ENVIRONMENT.machine("srvdbm02")
 

@@ -14,21 +14,21 @@ import urllib3
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.part_state import HEALTHY_STATE, TIMED_OUT, UNFINISHED
-from chaos.state import HealthUnknown, require_healthy, run_check
+from clients.local_state import State
+from clients.proxmox import ProxmoxClient, RetryPolicy
+from clients.ssh import Unreachable
+from clients.wordpress import WordPressClient
 from common.poll import DeadlineExceeded, NotYet
 from diagnosis import checks as status
 from diagnosis import glance
 from diagnosis.cause import Cause, MachineReport, SiteState, Trace
 from environments.secret import SecretRef
-from provisioning.clients.proxmox import ProxmoxClient, RetryPolicy
-from provisioning.clients.ssh import Unreachable
-from provisioning.clients.wordpress import WordPressClient
+from health.built import HealthUnknown, require_healthy, run_check
+from health.part_state import HEALTHY_STATE, TIMED_OUT, UNFINISHED
 from provisioning.session import Session
-from provisioning.target.state import State
 from steps.site import people
 from tests.chaos.test_chaos_fault import ENVIRONMENT, MACHINES
-from tests.chaos.test_chaos_status import CLUSTER, HEALTHY, PARTS, analyze, change_checks
+from tests.diagnosis.test_status import CLUSTER, HEALTHY, PARTS, analyze, change_checks
 
 SLOW = MachineReport(unknown=status.SLOW)
 DOWN = {"site": "HTTP 500", status.PUBLIC: "HTTP 500"}

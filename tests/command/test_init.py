@@ -8,10 +8,10 @@ from unittest import mock
 
 import pytest
 
+from clients.proxmox import HypervisorError, Vm
 from environments.backup_place import lacks_choice
 from environments.load import EnvironmentInvalid, find_environment, load_environment, read_settings
 from provisioning.actions.machines import TEMPLATE_TAG
-from provisioning.clients.proxmox import HypervisorError, Vm
 from provisioning.init.command import write_file
 from provisioning.init.prompt import NoAnswer, Questions
 from provisioning.init.secrets import SecretsFolder

@@ -12,13 +12,13 @@ import pytest
 from typer.testing import CliRunner
 
 from certificate.output.evidence import Evidence
-from certificate.output.redaction import Redactor
+from common.errors import ActionFailed
 from environments.load import find_environment, load_without_secrets, read_settings
 from environments.model import Environment
 from environments.private import read_public_text
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from haproof.commands import app
-from provisioning.action import ActionFailed
+from results.redaction import Redactor
 from tests.leaks import find_leaks, find_secrets
 from tests.support.existing_site import serve_site
 
@@ -89,14 +89,14 @@ def run(command):
     return CliRunner().invoke(app, [*command.split(), "--env=a.toml"], catch_exceptions=False)
 
 
-@pytest.mark.parametrize("model", [Environment, OwnSite])
+@pytest.mark.parametrize("model", [Environment, ExistingSite])
 def test_secret_in_any_text_key_is_in_no_output(folder, monkeypatch, model):
     """Each key gets a URL with a secret. `report` and one other command run, and fail where they open the target."""
     monkeypatch.setattr("provisioning.session.import_provider", fail_with_all_settings)
     monkeypatch.setattr("provisioning.session.identify_target", fail_with_all_settings)
     monkeypatch.setattr("existing.cluster.session.import_provider", mock.Mock())
     rng, schema, reports = random.Random(SEED), model.model_json_schema(), 0
-    base = SITE if model is OwnSite else read_settings(find_environment("lab"))
+    base = SITE if model is ExistingSite else read_settings(find_environment("lab"))
     for keys in dict.fromkeys(list_text_keys(schema, schema["$defs"])):
         secret, file = create_secret(rng), Path("a.toml")
         settings = put(base, keys, rng.choice(URLS).replace("§", secret))

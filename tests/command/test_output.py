@@ -10,11 +10,12 @@ import requests
 from typer.testing import CliRunner
 
 from certificate.output.terminal import format_failures
+from common.errors import ActionFailed, explain_request_error
 from environments.model import Visit
 from haproof.commands import app
 from load.__main__ import ShapeName, Visits
 from load.workers.arrivals import Shape
-from provisioning.action import ActionFailed, BuildFailed, explain_request_error
+from provisioning.action import BuildFailed
 from tests.support.commands import ROOT, list_commands
 
 ALL_HELP = """

@@ -9,13 +9,13 @@ from unittest import mock
 import pytest
 from typer.testing import CliRunner
 
+from clients.local_state import State
+from clients.proxmox import Vm
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from environments.load import load_environment
 from haproof.commands import app
-from provisioning.action import ActionFailed
-from provisioning.clients.proxmox import Vm
-from provisioning.clients.ssh import CommandResult
 from provisioning.session import Session
-from provisioning.target.state import State
 from tests.leaks import find_leaks
 
 PASSWORD, IN_COMMENT, JOIN_TOKEN = "pass/word&of the site", "a former password", "abcdef.0123456789abcdef"

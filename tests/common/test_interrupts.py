@@ -14,7 +14,7 @@ from tests.support.live_lab import ROOT
 RUN = """
 import signal, sys, time, weakref
 from pathlib import Path
-from provisioning.target.state import State
+from clients.local_state import State
 
 def interrupt(*_):
     signal.raise_signal(signal.SIGINT)

@@ -10,12 +10,12 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos import affected, commands
+from clients.local_state import State
 from environments.roles import Role
 from haproof import build
 from haproof.commands import app
 from provisioning.bringup import create_actions
 from provisioning.build import BuildResult
-from provisioning.target.state import State
 from tests.support.drill_records import load
 
 GRACE = {"control plane configured": ("node-monitor-grace-period",), "target recorded": ("the file",), "MetalLB": ()}

@@ -14,16 +14,16 @@ import pytest
 from markdown_it import MarkdownIt
 from typer.testing import CliRunner
 
-from certificate.output.redaction import Redactor
 from certificate.record import Record
 from chaos import baseline, commands
 from chaos.evaluation import report
 from chaos.record.history import FILE, Aborted, Phase, StateChange
-from chaos.timers import TIMERS, Timers
+from clients.local_state import State
 from common.verdict import NotTested
 from haproof.commands import app
 from nightly.runs import Commands
-from provisioning.target.state import State
+from results.redaction import Redactor
+from results.timers import TIMERS, Timers
 from tests.support.drill_records import Loss, create_record, load
 
 SAMPLES = Path(__file__).parents[1] / "samples"

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
-from provisioning.action import ActionFailed
-from provisioning.backup.existing import read_existing_site
+from provisioning.backup.existing import read_site_folder
 from provisioning.backup.rebuild import find_source
 from provisioning.dumps import unpack
 from provisioning.dumps.findings import Findings
@@ -74,11 +74,11 @@ def test_dump_that_ends_after_any_earlier_line_is_refused(program: str) -> None:
 @pytest.mark.parametrize("name", PACKERS)
 def test_packed_dump_is_imported_unless_it_is_cut_off(tmp_path: Path, name: str) -> None:
     packed = PACKERS[name](b"\xef\xbb\xbf" + DUMP.replace("\n", "\r\n").encode())
-    site = read_existing_site(ENVIRONMENT, write_site(tmp_path, packed, name))
+    site = read_site_folder(ENVIRONMENT, write_site(tmp_path, packed, name))
     plan = plan_import(unpack.read_chunks(site.dump), Findings())
     assert b"".join(write_sql(unpack.read_chunks(site.dump), plan)).decode() == import_dump(DUMP)[0]
     with pytest.raises(ActionFailed, match="cut off or damaged"):
-        read_existing_site(ENVIRONMENT, write_site(tmp_path, packed[:-30], name))
+        read_site_folder(ENVIRONMENT, write_site(tmp_path, packed[:-30], name))
 
 
 REFUSED: dict[str, str | bytes] = {
@@ -127,14 +127,14 @@ NOT_OF_THE_OLD_SITE = ("multisite", "editor", "UTF-16", "zstd", "a.sql", "XML", 
 def test_dump_is_refused_with_one_cause(tmp_path: Path, cause: str) -> None:
     ending = "$" if any(word in cause for word in NOT_OF_THE_OLD_SITE) else "\nCorrect"
     with pytest.raises(ActionFailed, match=f"nothing was changed:\n  - .*{cause}.*{ending}"):
-        read_existing_site(ENVIRONMENT, write_site(tmp_path, REFUSED[cause]))
+        read_site_folder(ENVIRONMENT, write_site(tmp_path, REFUSED[cause]))
 
 
 @pytest.mark.parametrize(("kind", "loss"), [("FULLTEXT", "MATCH will fail"), ("SPATIAL", "will be slower")])
 def test_search_index_is_left_out_and_the_plan_names_the_loss(tmp_path: Path, kind: str, loss: str) -> None:
     dump = create_dump(more=f"ALTER TABLE wp_posts ADD {kind} KEY `f\x1b` (post_content);")
     assert import_dump(dump)[0] == import_dump(DUMP)[0]
-    remark = read_existing_site(ENVIRONMENT, write_site(tmp_path, dump)).remarks[0]
+    remark = read_site_folder(ENVIRONMENT, write_site(tmp_path, dump)).remarks[0]
     assert remark.startswith(rf"leave out the {kind} index f\x1b of wp_posts")
     assert loss in remark
 
@@ -142,7 +142,7 @@ def test_search_index_is_left_out_and_the_plan_names_the_loss(tmp_path: Path, ki
 def test_many_problems_fit_on_a_screen(tmp_path: Path) -> None:
     dump = create_dump(more="".join(f"CREATE TABLE t{number} (a int, KEY (b));" for number in range(50)))
     with pytest.raises(ActionFailed, match=r"changed:(\n.*){7}\n  - and 43 more\nCorrect"):
-        read_existing_site(ENVIRONMENT, write_site(tmp_path, dump))
+        read_site_folder(ENVIRONMENT, write_site(tmp_path, dump))
 
 
 @pytest.mark.parametrize(("name", "cause"), [("old-stie", "was not found"), ("site.sql", "is a file")])
@@ -155,7 +155,7 @@ def test_wrong_folder_is_not_taken_for_a_backup(tmp_path: Path, name: str, cause
 def test_dump_above_the_limit_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unpack, "DUMP_GIB_MAX", 0)
     with pytest.raises(ActionFailed, match="more than 0 GiB"):
-        read_existing_site(ENVIRONMENT, write_site(tmp_path, DUMP))
+        read_site_folder(ENVIRONMENT, write_site(tmp_path, DUMP))
 
 
 def test_statements_about_the_old_server_are_left_out() -> None:
@@ -203,14 +203,14 @@ def test_values_of_generated_columns_are_left_to_mysql() -> None:
 def test_plan_names_the_memory_and_rows_come_in_batches(tmp_path: Path) -> None:
     dump = create_dump(more=NOTES + "".join(f"INSERT INTO wp_notes VALUES ({n},'a');" for n in range(1200)))
     assert import_dump(dump)[0].count("INSERT INTO `wp_notes`") == 3
-    remark = read_existing_site(ENVIRONMENT, write_site(tmp_path, dump)).remarks[0]
+    remark = read_site_folder(ENVIRONMENT, write_site(tmp_path, dump)).remarks[0]
     assert remark.endswith("MiB of memory on each data node, of 128 MiB")
     small = ENVIRONMENT.model_copy(update={"ndb": ENVIRONMENT.ndb.model_copy(update={"data_memory_mib": 4})})
-    assert "first raise ndb.data_memory_mib to" in read_existing_site(small, tmp_path).remarks[0]
+    assert "first raise ndb.data_memory_mib to" in read_site_folder(small, tmp_path).remarks[0]
 
 
 def test_command_prints_the_dump_unless_it_has_changed_since_the_plan(tmp_path: Path) -> None:
-    site = read_existing_site(ENVIRONMENT, write_site(tmp_path, DUMP.replace("www.example", "blog.example")))
+    site = read_site_folder(ENVIRONMENT, write_site(tmp_path, DUMP.replace("www.example", "blog.example")))
     assert site.remarks[0].startswith("keep links to https://blog.example.org in posts; they work if blog.example.org")
     done = subprocess.run(site.create_dump_command(), capture_output=True, check=True)
     assert done.stdout == convert(b"".join(unpack.read_chunks(site.dump)), Findings())
@@ -225,7 +225,7 @@ def test_plan_names_dumps_and_logs(tmp_path: Path) -> None:
     for name in ("debug.log", "old.sql.gz", "catalog.pdf"):
         (tmp_path / "wp-content" / name).touch()
     remark = "copy dumps and logs, which visitors cannot download: wp-content/debug.log, wp-content/old.sql.gz"
-    assert remark in read_existing_site(ENVIRONMENT, tmp_path).remarks
+    assert remark in read_site_folder(ENVIRONMENT, tmp_path).remarks
 
 
 @pytest.mark.parametrize(
@@ -250,7 +250,7 @@ def test_all_in_one_dump_gets_its_names_and_empty_values_back(tmp_path: Path) ->
         (4,'template',''),(5,'SERVMASK_PREFIX_color','new'),(6,'wp_color','old');
         INSERT INTO SERVMASK_PREFIX_usermeta VALUES (3,1,'SERVMASK_PREFIX_it''s',0x),(4,1,'b',0x32);"""
     dump = create_dump("backup plugin", "SERVMASK_PREFIX_", more)
-    sql, remarks = import_dump(dump)[0], "\n".join(read_existing_site(ENVIRONMENT, write_site(tmp_path, dump)).remarks)
+    sql, remarks = import_dump(dump)[0], "\n".join(read_site_folder(ENVIRONMENT, write_site(tmp_path, dump)).remarks)
     for row in ("(2,'wp_user_roles',", "(3,'wp_page_for_privacy_policy','0x')", "(3,1,'wp_it''s','')", "'b',0x32)"):
         assert row in sql
     assert sql.count("SERVMASK") == 1

@@ -8,13 +8,14 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
+from clients.ssh import CommandResult, Shell
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
-from provisioning.action import ActionFailed, Remark
+from provisioning.action import Remark
 from provisioning.backup import existing, settings
 from provisioning.backup.content import MAC_REMARK
-from provisioning.backup.existing import read_existing_site
+from provisioning.backup.existing import read_site_folder
 from provisioning.backup.rebuild import SiteRestored
-from provisioning.clients.ssh import CommandResult, Shell
 from provisioning.report import ProgressPrinter
 from tests.support.dumps import create_dump, write_site
 
@@ -77,7 +78,7 @@ def restore(site, rows=ROWS):
 def test_linked_folder_is_copied_with_its_files(old, name):
     shared = (old / name).rename(old.with_name("shared"))
     (old / name).symlink_to(shared)
-    site = read_existing_site(ENVIRONMENT, old)
+    site = read_site_folder(ENVIRONMENT, old)
     assert site.remarks[0] == f"copy {shared} in place of the link {name}"
     assert site.remarks[1].startswith("keep no access rules of the site's root: copy its .htaccess")
     assert site.remarks[3].startswith("take 3 files of 15 bytes, and 10 rows in 12 tables; then compare")
@@ -93,7 +94,7 @@ def test_each_file_is_copied_or_named(old):
         (content / name).symlink_to(target)
     (content / "hard.css").hardlink_to(content / "themes/plum/style.css")
     os.mkfifo(content / "pipe")
-    site = read_existing_site(ENVIRONMENT, old)
+    site = read_site_folder(ENVIRONMENT, old)
     assert restore(site) == {**FILES, **odd, "current/style.css": "css", "hard.css": "css"}
     assert {remark.split()[2].rstrip(":") for remark in site.remarks if remark.startswith("leave out")} == {
         *(f"wp-content/{name}" for name in (*links, "b.txt", "pipe", "object-cache.php", "db.php")),
@@ -106,7 +107,7 @@ def test_each_file_is_copied_or_named(old):
 )
 def test_db_php_stays_only_if_it_uses_the_imported_database(old, code, start):
     (old / "wp-content/db.php").write_text(code)
-    assert read_existing_site(ENVIRONMENT, old).remarks[0].startswith(f"{start} wp-content/db.php: ")
+    assert read_site_folder(ENVIRONMENT, old).remarks[0].startswith(f"{start} wp-content/db.php: ")
 
 
 @pytest.mark.parametrize(
@@ -120,18 +121,18 @@ def test_db_php_stays_only_if_it_uses_the_imported_database(old, code, start):
 def test_link_that_would_lose_or_publish_files_is_refused(old, name, target, cause):
     (old / "wp-content" / name).symlink_to(target)
     with pytest.raises(ActionFailed, match=f"nothing was changed:\n  - wp-content/{name} is a link to .*{cause}.*$"):
-        read_existing_site(ENVIRONMENT, old)
+        read_site_folder(ENVIRONMENT, old)
 
 
 def test_missing_theme_plugin_and_uploads_are_named(tmp_path):
     dump = create_dump(more=f"{OPTIONS}INSERT INTO wp_options VALUES (6,'upload_path','/srv/media');")
-    remarks = "\n".join(read_existing_site(ENVIRONMENT, write_site(tmp_path, dump)).remarks)
+    remarks = "\n".join(read_site_folder(ENVIRONMENT, write_site(tmp_path, dump)).remarks)
     for part in ("the active theme plum", "the active plugin shop/shop.php", "the uploads in /srv/media", "0 files"):
         assert part in remarks
 
 
 def test_import_that_differs_from_its_plan_is_not_finished(old):
-    site = read_existing_site(ENVIRONMENT, old)
+    site = read_site_folder(ENVIRONMENT, old)
     with pytest.raises(ActionFailed, match="differs from the plan: wp_options has 4 rows instead of 5"):
         restore(site, ROWS.replace("5", "4"))
     (old / "wp-content/themes/plum/style.css").write_text("")
@@ -141,7 +142,7 @@ def test_import_that_differs_from_its_plan_is_not_finished(old):
 
 def test_replaced_rows_are_no_loss(old):
     write_site(old, create_dump(more=f"{OPTIONS}REPLACE INTO wp_posts VALUES (1,'again');"))
-    assert restore(read_existing_site(ENVIRONMENT, old)) == FILES
+    assert restore(read_site_folder(ENVIRONMENT, old)) == FILES
 
 
 def test_build_prints_remarks_however_many(capsys):
@@ -160,6 +161,6 @@ def test_attributes_of_macos_are_no_dump_and_no_plugin(old, member):
         dump.unlink()
     names = ("._site.sql", "._site.zip", ".DS_Store", "wp-content/mu-plugins/._a.php", "wp-content/._mu-plugins")
     write_files(old, dict.fromkeys(names, attributes) | {"wp-content/uploads/._own.txt": "text"})
-    site = read_existing_site(ENVIRONMENT, old)
+    site = read_site_folder(ENVIRONMENT, old)
     assert (site.dump.name, site.inventory.files) == ("site.zip" if member else dump.name, len(FILES) + 1)
     assert [remark for remark in site.remarks if "._" in remark or "DS_Store" in remark] == [MAC_REMARK]

@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from provisioning.action import ActionFailed
+from common.errors import ActionFailed
 from provisioning.backup.content import ContentWalk, write_archive
-from provisioning.backup.existing import read_existing_site
+from provisioning.backup.existing import read_site_folder
 from provisioning.protection import htaccess
 from tests.dumps.test_import_counts import ENVIRONMENT, old, restore, write_files  # noqa: F401 - `old` is a fixture
 from tests.support import apache
@@ -155,7 +155,7 @@ def create_site(folder, files, dump=None):
 
 def unpack(folder):
     """The files that an import sends, by name."""
-    site = read_existing_site(ENVIRONMENT, folder)
+    site = read_site_folder(ENVIRONMENT, folder)
     write_archive(ContentWalk(folder, site.dump), output := io.BytesIO())
     with tarfile.open(fileobj=io.BytesIO(output.getvalue())) as archive:
         return {one.name: archive.extractfile(one).read().decode() for one in archive if one.isfile()}
@@ -193,7 +193,7 @@ def test_harmless_blocks_are_accepted_and_break_nothing(tmp_path, visit, name):
 
 def test_rule_of_the_root_arrives_with_the_files_and_outside_of_wordpress_s_block(old):  # noqa: F811
     write_files(old, {**KEPT["inside WordPress's block"], INNER: "Header set A b"})
-    site = read_existing_site(ENVIRONMENT, old)
+    site = read_site_folder(ENVIRONMENT, old)
     assert site.remarks[0].startswith("keep the access rules and redirects of .htaccess")
     assert site.remarks[1] == f"adapt {INNER} to the replicas' Apache: comment out line 1"
     restore(site)
@@ -214,7 +214,7 @@ def test_files_that_work_are_not_changed(tmp_path):
 @pytest.mark.parametrize("cause", REFUSED)
 def test_protection_that_cannot_be_kept_is_refused_by_name(tmp_path, cause):
     with pytest.raises(ActionFailed, match=f"(?s)could become public:.*{re.escape(cause)}.*Require all denied"):
-        read_existing_site(ENVIRONMENT, create_site(tmp_path, REFUSED[cause]))
+        read_site_folder(ENVIRONMENT, create_site(tmp_path, REFUSED[cause]))
 
 
 def test_rule_for_a_site_below_a_path_is_refused(tmp_path):
@@ -252,7 +252,7 @@ def test_file_that_the_old_server_could_not_read_needs_a_closed_folder(tmp_path,
 
 
 def test_rule_that_appears_after_the_plan_stops_the_copy(old):  # noqa: F811
-    site = read_existing_site(ENVIRONMENT, old)
+    site = read_site_folder(ENVIRONMENT, old)
     write_files(old, {ROOT: PASSWORD})
     with pytest.raises(ActionFailed):
         restore(site)
@@ -269,7 +269,7 @@ def test_all_in_one_export_needs_its_package_and_gets_theme_plugins_and_rules_fr
     package = {"Template": "plum", "Stylesheet": "plum", "Plugins": ["clüb/a.php"]}
     package["Server"] = {ROOT: base64.b64encode((ON + GUARD).encode()).decode(), "web.config": ""}
     write_files(tmp_path, {"package.json": json.dumps(package)})
-    site = read_existing_site(ENVIRONMENT, tmp_path)
+    site = read_site_folder(ENVIRONMENT, tmp_path)
     assert not [remark for remark in site.remarks if remark.startswith(("start without", "leave out"))]
     assert site.inventory.rows["wp_options"] == (5, 5)
     assert GUARD in unpack(tmp_path)[ROOT]

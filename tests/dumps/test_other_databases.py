@@ -8,8 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from provisioning.action import ActionFailed
-from provisioning.backup.existing import read_existing_site
+from common.errors import ActionFailed
+from provisioning.backup.existing import read_site_folder
 from tests.dumps.test_import_counts import ENVIRONMENT
 from tests.support.dumps import create_dump, create_tables, write_site
 
@@ -43,14 +43,14 @@ def pack_zip(content):
 def test_other_database_is_named_whatever_its_name_and_packing(tmp_path, cause, dump):
     for name, pack in {"site.sql": bytes, "site.sql.gz": gzip.compress, "site.zip": pack_zip, "site.db": bytes}.items():
         with pytest.raises(ActionFailed, match=f"{name} cannot be imported.*\n  - it is {cause}.*$"):
-            read_existing_site(ENVIRONMENT, write_site(tmp_path, pack(dump), name))
+            read_site_folder(ENVIRONMENT, write_site(tmp_path, pack(dump), name))
         (tmp_path / name).unlink()
 
 
 def test_site_that_runs_on_sqlite_is_told_so(tmp_path):
     (tmp_path / "wp-content/database").mkdir(parents=True)
     with pytest.raises(ActionFailed, match="it is a database of SQLite; haproof imports only dumps of MySQL"):
-        read_existing_site(ENVIRONMENT, write_site(tmp_path, SQLITE_FILE, "wp-content/database/.ht.sqlite"))
+        read_site_folder(ENVIRONMENT, write_site(tmp_path, SQLITE_FILE, "wp-content/database/.ht.sqlite"))
 
 
 @pytest.mark.parametrize("has_header", [True, False])
@@ -58,4 +58,4 @@ def test_mysql_dump_that_quotes_other_databases_is_imported(tmp_path, has_header
     quoted = f"\nPRAGMA foreign_keys=OFF;\n{POSTGRESQL}{SQL_SERVER}"
     table = f"CREATE TABLE wp_notes (`bigserial` text COMMENT '{quoted}');\nINSERT INTO wp_notes VALUES ('{quoted}');\n"
     dump = create_dump(more=table) if has_header else table + create_tables()
-    assert "wp_notes" in read_existing_site(ENVIRONMENT, write_site(tmp_path, dump)).inventory.rows
+    assert "wp_notes" in read_site_folder(ENVIRONMENT, write_site(tmp_path, dump)).inventory.rows

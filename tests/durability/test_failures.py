@@ -13,7 +13,7 @@ from provisioning.actions.sql_node import Database
 from provisioning.durability.clock import Clock
 from provisioning.durability.probe import COMMAND, explain_result
 from provisioning.durability.table import CLOCK, CREATE_CLOCK
-from steps.outlook.supplies import CHECKPOINTS_MAX, measure_checkpoints
+from steps.latent_faults.supplies import CHECKPOINTS_MAX, measure_checkpoints
 from tests.support.saving_site import LIMIT_S, PROCESSES
 
 pytestmark = pytest.mark.emulation

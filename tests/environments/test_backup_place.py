@@ -11,7 +11,7 @@ from common.verdict import NotApplicable, NotTested
 from environments.backup_place import NO_CHOICE, lacks_choice
 from environments.load import FOLDER, find_environment, load_environment, load_without_secrets
 from environments.model import Backup
-from steps.outlook.backups import has_chosen, is_on_another_device
+from steps.latent_faults.backups import has_chosen, is_on_another_device
 
 NAS, SEED = load_environment(find_environment("nas")), load_without_secrets(find_environment("seed"))
 

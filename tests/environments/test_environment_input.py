@@ -8,7 +8,7 @@ import pytest
 from environments.load import FOLDER, EnvironmentInvalid, find_environment, load_environment
 from environments.model import Environment
 from environments.patterns import describe_pattern
-from environments.site import OwnSite
+from environments.site import ExistingSite
 from environments.text import read_toml
 from environments.validation import check_secrets
 
@@ -81,7 +81,7 @@ def list_patterns(schema, definitions, location=()):
             yield from list_patterns(inner, definitions, location)
 
 
-@pytest.mark.parametrize("model", [Environment, OwnSite])
+@pytest.mark.parametrize("model", [Environment, ExistingSite])
 def test_every_pattern_has_words(model):
     schema = model.model_json_schema()
     patterns = list(list_patterns(schema, schema["$defs"]))

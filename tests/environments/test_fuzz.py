@@ -25,12 +25,12 @@ from certificate.output.evidence import write_reports
 from certificate.record import CertificateUnreadable, Record
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.record.history import History, HistoryError
+from clients import cloudflare as account
+from clients.cloudflare import TOKEN_DURATION, Account, Policy, ServiceToken, Tunnel
+from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy, Vm
+from common.errors import ActionFailed
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Edge, Environment
-from provisioning.action import ActionFailed
-from provisioning.clients import cloudflare as account
-from provisioning.clients.cloudflare import TOKEN_DURATION, Account, Policy, ServiceToken, Tunnel
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy, Vm
 from tests.certificate.test_certificate import new_key, record
 
 FUZZ = settings(

@@ -178,7 +178,7 @@ def test_commands_for_built_targets_refuse_the_file(site):
 
 
 def test_site_is_recalled_while_its_api_is_down(site, monkeypatch):
-    monkeypatch.setattr("provisioning.clients.kube_retry.REPEAT_MAX_S", 0)
+    monkeypatch.setattr("clients.kube_retry.REPEAT_MAX_S", 0)
     facts = open_site(site.write_file()).facts
     site.api_is_up = lambda: False
     assert open_site(site.write_file(), recall=True).facts.model_dump() == facts.model_dump()

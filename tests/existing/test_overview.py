@@ -193,7 +193,9 @@ def test_route_without_a_pod_is_unknown_and_nodes_need_no_ipv4():
 
 
 def test_cluster_role_of_the_manual_permits_all_that_is_read_and_no_secret():
-    role = next(yaml.safe_load_all(re.search(r"(?s)```yaml\n(.*?)```", (DOCS / "start/own-site.md").read_text())[1]))
+    role = next(
+        yaml.safe_load_all(re.search(r"(?s)```yaml\n(.*?)```", (DOCS / "start/existing-site.md").read_text())[1])
+    )
     allowed = {(group, name) for rule in role["rules"] for group in rule["apiGroups"] for name in rule["resources"]}
     assert {verb for rule in role["rules"] for verb in rule["verbs"]} == {"get", "list"}
     assert not {name for _, name in allowed} & {"secrets", "*"}

@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.existing.ledger import create_login
+from clients.private_route import NoRoute
 from existing.cluster.session import open_site
-from provisioning.clients.private_route import NoRoute
 from tests.support.existing_site import serve_site
 
 

@@ -8,8 +8,6 @@ from dataclasses import replace
 import pytest
 import yaml
 
-from certificate.impact import Impact, VisitorLoss
-from certificate.prediction import PredictedLoss
 from chaos.existing.drills import describe_drills
 from existing.advice.page import write_site_page
 from existing.advice.prediction import Predictor
@@ -19,6 +17,8 @@ from existing.cluster import neighbours
 from existing.cluster.products import distributions, longhorn
 from existing.cluster.scheduling.nodes import UNREACHABLE
 from existing.cluster.weak_points import list_weak_points
+from results.impact import Impact, VisitorLoss
+from results.prediction import PredictedLoss
 from tests.support.clusters import DISK, EMPTY_DIR, HOST, LONGHORN, NFS, SampleCluster, k3s, sound
 
 FOREVER = "site down until it is back"

@@ -9,15 +9,15 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos.existing.gate import FaultRefused, Gate
-from chaos.existing.state import SiteState
-from diagnosis.own_site import diagnose_site
+from clients import kube_retry
+from clients.kubeconfig import ClusterUnreadable
+from diagnosis.existing_site import diagnose_site
 from environments.load import EnvironmentInvalid
 from existing.advice.text import format_check
 from existing.cluster import objects
 from existing.cluster.session import open_site
 from haproof.commands import app
-from provisioning.clients import kube_retry
-from provisioning.clients.kubeconfig import ClusterUnreadable
+from health.existing import SiteState
 from tests.support import existing_site
 from tests.support.clusters import homelab
 from tests.support.overview import create_home, serve_cluster

@@ -11,11 +11,11 @@ from functools import partial
 import pytest
 from tenacity import Retrying, retry_if_exception_type, stop_after_attempt
 
+from clients.kubeconfig import ClusterReader
 from existing.advice.overview import survey_cluster
 from existing.cluster.objects import ClusterObjects, get_owner
 from existing.cluster.scheduling.fates import Fate
 from existing.cluster.scheduling.rescheduler import create_rescheduler
-from provisioning.clients.kubeconfig import ClusterReader
 from tests.support.control_plane import MINORS, ControlPlane, Refused, Starved, is_running
 from tests.support.seeded_clusters import FEATURES, RESOURCES, SeededCluster
 

@@ -12,14 +12,14 @@ from http.server import ThreadingHTTPServer
 
 import pytest
 
-from chaos.existing.front_page import read_front_page
 from chaos.existing.gate import FaultRefused, Gate
 from chaos.existing.watch import aim_probe
-from chaos.part_state import HEALTHY_STATE
+from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterUnreadable
 from environments.load import EnvironmentInvalid
 from environments.site import Site
 from existing.cluster.session import accept_cluster, open_site
-from provisioning.clients.kubeconfig import SYSTEM_NAMESPACE, ClusterUnreadable
+from health.existing_front_page import read_front_page
+from health.part_state import HEALTHY_STATE
 from tests.support.existing_site import TOKEN, Handler, serve_site
 from tests.support.served import run_server
 

@@ -32,7 +32,13 @@ from openapi_core import OpenAPI
 from openapi_core.exceptions import OpenAPIError
 from openapi_core.testing import MockRequest, MockResponse
 
-import provisioning.clients.cloudflare
+import clients.cloudflare
+from clients.access import AccessLogin, InboxClient, outline_page
+from clients.cloudflare import Account, IngressRule, Permission, Policy
+from clients.local_state import State
+from clients.public import PublicHost, PublicResponse
+from clients.wordpress import WordPressClient
+from common.errors import ActionFailed
 from common.poll import NotYet, poll
 from environments.load import find_environment
 from environments.model import Environment
@@ -51,11 +57,7 @@ from lab.edge.public import remove_connection_headers
 from lab.edge.store import Store
 from lab.edge.tunnel import PURPOSE_HEADER, Connection, NoConnector, Tunnels, request_headers
 from lab.mirror import versions
-from provisioning.action import Action, ActionFailed, OnlyForUser
-from provisioning.clients.access import AccessLogin, InboxClient, outline_page
-from provisioning.clients.cloudflare import Account, IngressRule, Permission, Policy
-from provisioning.clients.public import PublicHost, PublicResponse
-from provisioning.clients.wordpress import WordPressClient
+from provisioning.action import Action, OnlyForUser
 from provisioning.edge.forms import FormsClosed, FormsOpened, list_guards
 from provisioning.edge.publish import (
     CLOSING_RULE,
@@ -69,7 +71,6 @@ from provisioning.edge.publish import (
 )
 from provisioning.removal import list_removals
 from provisioning.session import Session
-from provisioning.target.state import State
 from steps.site.administration import build_logins
 from tests.support.live_edge import SIZES, LiveEdge, Origin, cloudflared, live_edge
 
@@ -171,7 +172,7 @@ def test_manual_changes_are_reverted(
     assert configured.policies()["haproof-lab people"].include == build_people_policy(configured.environment).include
 
 
-def get_tunnel(account: Account) -> provisioning.clients.cloudflare.Tunnel:
+def get_tunnel(account: Account) -> clients.cloudflare.Tunnel:
     tunnel = account.tunnel()
     assert tunnel
     return tunnel
@@ -249,13 +250,13 @@ def test_host_of_another_tunnel_is_rejected_without_changes(edge: LiveEdge, acco
 
 
 def test_host_with_an_address_record_is_rejected(account: Account) -> None:
-    record = provisioning.clients.cloudflare.Record("1", "A", "203.0.113.9", proxied=False)
+    record = clients.cloudflare.Record("1", "A", "203.0.113.9", proxied=False)
     with pytest.raises(ActionFailed, match=r"the record A 203.0.113.9; nothing was changed"):
         find_own_record(account.environment, [record], [])
 
 
 def test_host_of_a_deleted_tunnel_is_reused(account: Account) -> None:
-    record = provisioning.clients.cloudflare.Record("1", "CNAME", "gone.cfargotunnel.com", proxied=True)
+    record = clients.cloudflare.Record("1", "CNAME", "gone.cfargotunnel.com", proxied=True)
     assert find_own_record(account.environment, [record], []) == record
 
 
@@ -297,14 +298,14 @@ def test_short_api_failures_are_retried_and_long_ones_reported(
 
     monkeypatch.setattr(cloudflare._base_client, "INITIAL_RETRY_DELAY", 0.01)
     monkeypatch.setattr(cloudflare._base_client, "MAX_RETRY_DELAY", 0.01)
-    monkeypatch.setattr(provisioning.clients.cloudflare, "DefaultHttpxClient", create_client_factory(2))
+    monkeypatch.setattr(clients.cloudflare, "DefaultHttpxClient", create_client_factory(2))
     assert Account(edge.environment).tunnels() == []
     assert len(attempts) == 3
     attempts.clear()
-    monkeypatch.setattr(provisioning.clients.cloudflare, "DefaultHttpxClient", create_client_factory(100))
+    monkeypatch.setattr(clients.cloudflare, "DefaultHttpxClient", create_client_factory(100))
     with pytest.raises(ActionFailed, match="list tunnels") as error:
         Account(edge.environment).tunnels()
-    assert len(attempts) == 1 + provisioning.clients.cloudflare.RETRIES
+    assert len(attempts) == 1 + clients.cloudflare.RETRIES
     assert ("busy" in str(error.value)) is (failure != "cut")
 
 
@@ -323,12 +324,12 @@ def test_requests_and_responses_match_cloudflares_schema(
         exchanges.append(response)
 
     monkeypatch.setattr(
-        provisioning.clients.cloudflare,
+        clients.cloudflare,
         "DefaultHttpxClient",
         partial(cloudflare.DefaultHttpxClient, event_hooks={"response": [record]}),
     )
     strict_client = partial(cloudflare.Cloudflare, _strict_response_validation=True)
-    monkeypatch.setattr(provisioning.clients.cloudflare, "Cloudflare", strict_client)
+    monkeypatch.setattr(clients.cloudflare, "Cloudflare", strict_client)
     converge(AccessDeclared(open_account_with_google(edge, tmp_path, "one"), state))
     account = open_account_with_google(edge, tmp_path, "another")
     converge(AccessDeclared(account, state), TunnelDeclared(account))
@@ -716,7 +717,7 @@ def test_removed_administrator_loses_access(site: LiveEdge, configured: Account)
 
 
 def test_only_listed_service_tokens_are_accepted(site: LiveEdge, configured: Account, state: State) -> None:
-    token = provisioning.clients.cloudflare.ServiceToken.load(state.service_token)
+    token = clients.cloudflare.ServiceToken.load(state.service_token)
     assert token
     assert token.client_secret not in repr(token)
     assert site.public.get("/wp-admin/", token.headers).status == 200
@@ -730,7 +731,7 @@ def test_only_listed_service_tokens_are_accepted(site: LiveEdge, configured: Acc
 def test_suite_service_token_lasts_a_week_and_is_renewed_on_use(
     site: LiveEdge, configured: Account, state: State
 ) -> None:
-    def is_accepted(token: provisioning.clients.cloudflare.ServiceToken | None) -> bool:
+    def is_accepted(token: clients.cloudflare.ServiceToken | None) -> bool:
         return token is not None and site.public.get("/wp-admin/", token.headers).status == 200
 
     store = Store(site.state / "edge")
@@ -747,7 +748,7 @@ def test_suite_service_token_lasts_a_week_and_is_renewed_on_use(
     assert converge(AccessDeclared(configured, state)) == [f"service token {stored_token['name']}"]
     assert converge(AccessDeclared(configured, state)) == []
     expire_suite_token(site, configured, state)
-    expired_token = provisioning.clients.cloudflare.ServiceToken.load(state.service_token)
+    expired_token = clients.cloudflare.ServiceToken.load(state.service_token)
     assert not is_accepted(expired_token)
     assert is_accepted(load_suite_token(configured.environment, state))
     assert converge(AccessDeclared(configured, state)) == []
@@ -755,7 +756,7 @@ def test_suite_service_token_lasts_a_week_and_is_renewed_on_use(
 
 def expire_suite_token(site: LiveEdge, account: Account, state: State) -> None:
     """Make the suite's service token expire now."""
-    token = provisioning.clients.cloudflare.ServiceToken.load(state.service_token)
+    token = clients.cloudflare.ServiceToken.load(state.service_token)
     assert token
     tokens = account._client.zero_trust.access.service_tokens
     tokens.update(token.id, account_id="a", name="haproof-lab suite", duration="1ms")

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from clients.reachability import is_responding
 from common.poll import poll
 from lab.daemon import namespace, network, resources, sysctl
 from lab.daemon.cgroup import Cgroup
@@ -26,7 +27,6 @@ from lab.guests.folder import GuestFolder
 from lab.mirror import content
 from lab.paths import Paths
 from lab.pve.driver import DataDisk, DriverError, GuestSpec, GuestStatus, Nic
-from provisioning.actions.machines import is_responding
 from provisioning.nodes import facts, installations, texts
 from provisioning.nodes.texts import DISK_DEVICE
 

@@ -13,9 +13,11 @@ import pytest
 from kubernetes.client.exceptions import ApiException
 from typer.testing import CliRunner, Result
 
-from chaos.state import UnreadableResponse
+from clients.local_state import State
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded
 from environments.model import Objective
+from health.built import UnreadableResponse
 from load import __main__ as command
 from load import campaign, disruptions
 from load.capacity.result import CapacityResult
@@ -27,8 +29,6 @@ from load.results.objective import summarize_record
 from load.results.record import End, EventMark, LoadCounters, RecordError, RecordHeader, Sample, read
 from load.results.samples import Sampler
 from load.run import LoadIncomplete, LoadNotStarted
-from provisioning.action import ActionFailed
-from provisioning.target.state import State
 from tests.leaks import find_leaks, find_secrets
 from tests.load.test_load import HEADER, LAB, count_one_minute, write_record
 from tests.load.test_load_generator import site, url

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from clients.local_state import State
 from common.poll import poll
 from environments.model import Objective, Visit
 from lab.daemon.certificates import ensure_certificate
@@ -26,7 +27,6 @@ from load.results.objective import LoadSummary, summarize_record
 from load.results.record import LINE, RecordHeader, read
 from load.run import CoordinatorAddress, LoadIncomplete, LoadNotStarted, check_site, find_free_port, resolve_target, run
 from load.workers.arrivals import Shape, build_segments
-from provisioning.target.state import State
 from tests.load.test_load import HEADER, LAB, create_plan
 from tests.support.live_site import private_network
 from tests.support.processes import list_children

@@ -14,6 +14,7 @@ import pytest
 from chaos.record.ledger import PREFIX, RUN
 from chaos.record.shop import NAME, Shop
 from chaos.record.shoppers import WARM_UP_ORDERS
+from common.errors import ActionFailed
 from common.page_cache import BYPASS_COOKIE_NAME
 from environments.model import Visit
 from load import __main__ as command
@@ -26,7 +27,6 @@ from load.results import record, report
 from load.results.objective import summarize_record
 from load.run import LoadIncomplete, run
 from load.workers.arrivals import Shape, build_segments, compute_arrivals
-from provisioning.action import ActionFailed
 from provisioning.php import read_files
 from tests.compare.results import compare, list_figures
 from tests.load.test_load import HEADER, create_plan

@@ -5,13 +5,13 @@ from unittest import mock
 
 import pytest
 
+from clients.cloudflare import Account
+from clients.local_state import State
 from lab.mirror.recipes.wordpress import WordPress
 from lab.mirror.store import builds
 from lab.paths import Paths
-from provisioning.clients.cloudflare import Account
 from provisioning.edge.forms import FormsOpened
 from provisioning.edge.publish import AccessDeclared, TunnelDeclared
-from provisioning.target.state import State
 from steps.cluster.pods import Pod
 from steps.site.scripts import DELETE_FOLDERS, ReplicaShell, TemporaryFiles
 from steps.site.wordpress import MARK

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import jwt
 import pytest
 
-from provisioning.clients.cloudflare import Account
+from clients.cloudflare import Account
 from provisioning.edge.forms import FormsClosed, FormsOpened
 from steps.site import administration, forms, logins, public_host
 from steps.site.wordpress import SiteEditor

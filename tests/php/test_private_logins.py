@@ -14,12 +14,12 @@ from urllib.parse import quote_plus
 import pytest
 
 from chaos.record.workload import EditorLogin, PostWriter, UploadWriter, write_item
+from clients.private_route import NoRoute, SshRoute
+from clients.signed_cookies import VALID_S, CookieSigner
+from clients.wordpress import WordPressClient, WordPressError
 from load.plan import Editor
 from load.workers.visit import EditorJourneys
 from provisioning.actions.site import create_private_route
-from provisioning.clients.private_route import NoRoute, SshRoute
-from provisioning.clients.signed_cookies import VALID_S, CookieSigner
-from provisioning.clients.wordpress import WordPressClient, WordPressError
 from steps.site import administration
 from steps.site.wordpress import SiteEditor
 from tests.load.test_load_visit import RecordingBrowser
@@ -136,7 +136,7 @@ def test_heard_cookie_serves_no_other_request(site, client):
 
 
 def test_clock_of_this_computer_may_be_wrong(wire, route, account):
-    with mock.patch("provisioning.clients.signed_cookies.time", SimpleNamespace(time=lambda: time.time() - 86400)):
+    with mock.patch("clients.signed_cookies.time", SimpleNamespace(time=lambda: time.time() - 86400)):
         client = WordPressClient(wire.url, route=route)
         client.log_in(**account)
         assert client.is_logged_in()

@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from common.errors import ActionFailed
 from common.poll import poll
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions import indexes
 from tests.support.live_machines import create_index_action
 from tests.support.live_ndb import LiveNdb

@@ -10,9 +10,9 @@ import pytest
 
 from chaos.record import shop as shop_module
 from chaos.record.shop import Shop
+from clients.ssh import CommandResult
 from load import campaign
 from load.leftovers import delete_written_content
-from provisioning.clients.ssh import CommandResult
 from tests.load.test_load_command import run_command
 from tests.plugins.test_real_plugins import FOLDER, pytestmark, require_plugin  # noqa: F401 - markers
 from tests.support.current_wordpress import build_current_image

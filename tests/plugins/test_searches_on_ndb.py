@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import requests
 
-from provisioning.clients.failed_searches import QUERY, parse_failed_searches
+from provisioning.failed_searches import QUERY, parse_failed_searches
 from tests.support.live_plugins import SCRIPTS, PluginSite
 
 pytestmark = pytest.mark.plugins

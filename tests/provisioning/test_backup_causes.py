@@ -10,13 +10,13 @@ from unittest import mock
 
 import pytest
 
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from environments.model import Backup
-from provisioning.action import ActionFailed
 from provisioning.backup import declared
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, limit_time
 from provisioning.backup.rebuild import choose_backup
 from provisioning.backup.restore import BackupDamaged, list_backups, restore_files
-from provisioning.clients.ssh import CommandResult
 
 needs_restic = pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")
 CONFIG = "Fatal: unable to open config file: {}\nIs there a repository at the following location?\nrest:http://timeout:401/\n"

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from common.errors import ActionFailed
 from common.poll import poll
 from environments.model import Backup
-from provisioning.action import ActionFailed
 from provisioning.backup.objects import ObjectImport, SqlServer, create_dump_filter, create_list_script
 from provisioning.backup.rebuild import choose_backup
 from provisioning.backup.settings import DUMP, NODES

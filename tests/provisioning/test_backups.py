@@ -19,11 +19,13 @@ from unittest import mock
 import pytest
 import uvicorn
 
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from common.poll import poll
 from environments.load import find_environment, load_environment
 from environments.model import Backup, Environment, Period
 from lab.backups import create_app
-from provisioning.action import ActionFailed, BuildFailed
+from provisioning.action import BuildFailed
 from provisioning.actions.sql_node import Database
 from provisioning.backup import declared, settings
 from provisioning.backup.rebuild import (
@@ -47,7 +49,6 @@ from provisioning.backup.restore import (
     parse_opened,
     restore_files,
 )
-from provisioning.clients.ssh import CommandResult
 from provisioning.nodes.texts import render
 from provisioning.php import create_copy_script, extra_configuration, read_files
 from tests.support.memory_target import BuildKilled, FakeShell, MemoryTarget, SavedSite, build

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
+from clients.proxmox import HypervisorError, ProxmoxClient
 from common.statusline import Status, StatusLine
 from environments.model import Environment
 from environments.roles import Role
@@ -17,7 +18,6 @@ from provisioning.actions.preparation import format_plan_lines
 from provisioning.actions.restarts import format_restart as restart_line
 from provisioning.actions.sql_node import Database, DatabaseDeclared, MysqlAccount
 from provisioning.build import Reporter, run_actions
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
 from provisioning.consent import Ask, Consent, accept, refuse
 from provisioning.edge.publish import ConnectorRunning
 from provisioning.report import create_prompt

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from common.errors import ActionFailed
 from environments.load import (
     FOLDER,
     EnvironmentInvalid,
@@ -21,7 +22,7 @@ from environments.load import (
     read_settings,
 )
 from environments.model import Environment
-from provisioning.action import ActionFailed, BuildFailed, Interruption, NoConsent
+from provisioning.action import BuildFailed, Interruption, NoConsent
 from provisioning.actions.updates import SitePatched
 from provisioning.consent import Ask, accept, refuse
 from provisioning.target.survey import Survey, parse

@@ -15,9 +15,13 @@ from unittest import mock
 
 import pytest
 
+from clients.local_state import State, base
+from clients.proxmox import HypervisorError, ProxmoxClient
+from common.errors import ActionFailed
+from common.parallel import in_parallel
 from environments.load import find_environment, load_environment
 from environments.model import Environment
-from provisioning.action import Action, ActionFailed, BuildFailed
+from provisioning.action import Action, BuildFailed
 from provisioning.actions.machines import (
     TEMPLATE_TAG,
     MachineContext,
@@ -26,15 +30,12 @@ from provisioning.actions.machines import (
     MachinesReachable,
     MachinesRunning,
     TemplateMade,
-    in_parallel,
 )
 from provisioning.build import BuildResult, run_actions
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
 from provisioning.removal import list_removals
 from provisioning.session import Session
 from provisioning.target.identity import format_identity, identify_target
 from provisioning.target.preflight import HypervisorFit
-from provisioning.target.state import State, base
 from steps.cluster.growth import remove_worker
 from tests.support.fake_driver import FakeDriver
 from tests.support.lab_client import SECRET, LabClient

@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
-from provisioning.action import ActionFailed
 from provisioning.target.host_proof import HostProofs
 
 LAB = load_environment(find_environment("lab"))

@@ -4,12 +4,12 @@ from unittest import mock
 
 import pytest
 
+from clients.ssh import CommandResult
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from environments.secret import SecretRef
 from provisioning.actions.ndb import Running
 from provisioning.actions.sql_node import Database, SqlNodesRestarted
-from provisioning.clients.ssh import CommandResult
 from provisioning.nodes.job import NdbJob, NdbMember
 from provisioning.nodes.texts import digest, ndb_config
 

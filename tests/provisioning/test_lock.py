@@ -15,6 +15,7 @@ from typer.testing import CliRunner
 
 from chaos import commands
 from chaos.__main__ import app
+from clients.local_state import EnvironmentLocked
 from common.poll import poll
 from common.verdict import Verdict
 from lab.pve.hypervisor import POOL
@@ -23,7 +24,6 @@ from provisioning.session import Session
 from provisioning.target import lock
 from provisioning.target.identity import format_identity, identify_target, parse_identity
 from provisioning.target.lock import EXPIRY_S, PREFIX, read_holder
-from provisioning.target.state import EnvironmentLocked
 from tests.provisioning.test_first_build import Site, site
 
 __all__ = ["site"]  # a fixture

@@ -6,9 +6,10 @@ from unittest import mock
 
 import pytest
 
+from clients.proxmox import HypervisorError, ProxmoxClient
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
 from environments.model import Environment, MachineBackups, Period
-from provisioning.action import ActionFailed
 from provisioning.actions.preparation import NodesPrepared
 from provisioning.backup.machines import (
     MachineBackupsDeclared,
@@ -17,7 +18,6 @@ from provisioning.backup.machines import (
     read_jobs,
     restore_isolated,
 )
-from provisioning.clients.proxmox import HypervisorError, ProxmoxClient
 from provisioning.nodes.job import NodeResult, PreparationResult
 from provisioning.removal import _backup_job
 from steps.machine_backups import list_saved_vms

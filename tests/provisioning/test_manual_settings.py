@@ -7,7 +7,7 @@ import pytest
 from kubernetes.client.exceptions import ApiException
 from kubernetes.dynamic.exceptions import DynamicApiError
 
-from provisioning.clients.kubernetes import Cluster
+from clients.kubernetes import Cluster
 
 PROBE = {"httpGet": {"port": 80}}
 DEFAULT_PROBE = {"httpGet": {"port": 80, "scheme": "HTTP"}, "successThreshold": 1}

@@ -8,9 +8,10 @@ from unittest import mock
 
 import pytest
 
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.nas import client, move
 from provisioning.nas.place import Place
 from provisioning.target.survey import Survey, parse

@@ -11,10 +11,10 @@ from unittest import mock
 
 import pytest
 
+from clients.ssh import Unreachable
 from common.verdict import NotTested
 from environments.roles import Role
 from provisioning.actions.preparation import list_ndb_clients
-from provisioning.clients.ssh import Unreachable
 from provisioning.nodes import ndb_firewall, roles
 from steps import ndb_ports
 from steps.site import backup

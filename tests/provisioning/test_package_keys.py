@@ -7,12 +7,13 @@ from unittest import mock
 
 import pytest
 
-from provisioning.action import ActionFailed, BuildFailed
+from clients.local_state import State
+from common.errors import ActionFailed
+from provisioning.action import BuildFailed
 from provisioning.actions.package_keys import PackageKeysChecked, UsedSource, list_sources, require_valid_key
-from provisioning.nodes.key_expiry import read_expiry
+from provisioning.openpgp import read_expiry
 from provisioning.remote.apt import Repository
 from provisioning.remote.findings import Problem
-from provisioning.target.state import State
 from tests.support.memory_target import MemoryTarget, build
 from tests.support.web_files import serve_files
 

@@ -9,7 +9,8 @@ from unittest import mock
 
 import pytest
 
-from common.errors import CommandError
+from clients.ssh import CommandResult, Unreachable
+from common.errors import ActionFailed, CommandError
 from common.page_cache import CacheLabel, CacheResult, read_cache_label
 from environments.load import (
     EnvironmentInvalid,
@@ -19,9 +20,8 @@ from environments.load import (
     parse_environment,
     read_settings,
 )
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions.addons import pool_documents
-from provisioning.clients.ssh import CommandResult, Unreachable
 from provisioning.edge.publish import build_ingress_rules
 from provisioning.page_cache import address, crawler, withdraw
 from provisioning.page_cache.crawler import Reply

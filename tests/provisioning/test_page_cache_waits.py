@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from certificate.tolerances import RESPONSE_MAX_S, STORED_PAGE_MAX_S
 from common.page_cache import GRACE_S, LIFETIME_S
 from provisioning.page_cache.crawler import OUTSIDE_ADDRESS
+from results.tolerances import RESPONSE_MAX_S, STORED_PAGE_MAX_S
 from tests.support.cached_site import MIB, Page, run_sites
 
 pytestmark = pytest.mark.waits

@@ -4,15 +4,15 @@ from unittest import mock
 
 import pytest
 
+from clients.proxmox import Vm
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from environments.secret import SecretRef
-from provisioning.action import ActionFailed
 from provisioning.actions.sql_node import Database
 from provisioning.backup import precaution
 from provisioning.backup.precaution import EndpointMoveBackedUp, FormerNodesBackedUp, Precaution
 from provisioning.backup.settings import FOLDER, UNIT
-from provisioning.clients.proxmox import Vm
 from provisioning.target.survey import parse
 
 LAB, HA, NAS = (load_environment(find_environment(name)) for name in ("lab", "ha", "nas"))

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
+from clients.reachability import is_responding
 from provisioning.actions import kubeadm
-from provisioning.actions.machines import is_responding
 
 PROBES, TOLERATED = 40, 15
 

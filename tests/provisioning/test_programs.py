@@ -94,7 +94,7 @@ def test_programs_are_found_in_a_script():
 
 def test_origin_of_each_program_is_known():
     known = {*" ".join([*NOT_INSTALLED.values(), *(programs for programs, _ in INSTALLED.values())]).split()}
-    folders = (ROOT / name for name in ("provisioning", "chaos", "steps", "certificate"))
+    folders = (ROOT / name for name in ("provisioning", "clients", "health", "chaos", "steps", "certificate"))
     files = [file for folder in folders for file in folder.rglob("*") if file.suffix in (".py", ".sh", ".j2")]
     unknown = {name: file.name for file in files for name in list_programs(read_scripts(file)) - known}
     assert not unknown, f"install their packages, and add them to INSTALLED; or else to NOT_INSTALLED: {unknown}"

@@ -24,13 +24,25 @@ from rich.console import Console
 from urllib3 import HTTPConnectionPool
 from urllib3.exceptions import MaxRetryError
 
+from clients.kubernetes import (
+    Cluster,
+    changed_fields,
+    find_manual_settings,
+    nodes_under_pressure,
+    remove_server_fields,
+    unready_nodes,
+)
+from clients.local_state import EnvironmentLocked, State
+from clients.proxmox import ProxmoxClient, Vm, select_own_vms
+from clients.reachability import is_responding
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.provider_interface import import_provider
 from environments.load import find_environment
 from environments.model import Environment, Machine
 from environments.roles import Role
 from environments.secret import SecretMissing
-from provisioning.action import ActionFailed, BuildFailed
+from provisioning.action import BuildFailed
 from provisioning.actions.addons import (
     CONFIG_DIGEST,
     ClusterReady,
@@ -51,23 +63,12 @@ from provisioning.actions.machines import (
     desired_config,
     find_checksum,
     find_conflicts,
-    is_responding,
     size_gib,
 )
 from provisioning.actions.restarts import MachinesRestarted
 from provisioning.build import run_actions
-from provisioning.clients.kubernetes import (
-    Cluster,
-    changed_fields,
-    find_manual_settings,
-    nodes_under_pressure,
-    remove_server_fields,
-    unready_nodes,
-)
-from provisioning.clients.proxmox import ProxmoxClient, Vm, select_own_vms
 from provisioning.nodes import texts
 from provisioning.report import WOULD_CHANGE, print_build_result
-from provisioning.target.state import EnvironmentLocked, State
 from tests.support import powers
 from tests.support.leases import create_coordination
 

@@ -9,14 +9,15 @@ from unittest import mock
 
 import pytest
 
+from clients.local_state import State
+from common.errors import ActionFailed
 from environments.load import merge_settings
 from lab.mirror.recipes.signing import SigningKey, gpg
-from provisioning.action import ActionFailed, BuildFailed
+from provisioning.action import BuildFailed
 from provisioning.actions.addons import ManifestApplied
 from provisioning.nodes.packages import BY_SOURCE
 from provisioning.remote.needs import Needs
 from provisioning.remote.registry import locate_manifest
-from provisioning.target.state import State
 from tests.provisioning.test_package_keys import UNLIMITED
 from tests.support.hosts import serve_site
 from tests.support.web_files import serve_files
@@ -66,7 +67,7 @@ def site(tmp_path_factory):
 
 @pytest.fixture
 def world(site, tmp_path, monkeypatch):
-    monkeypatch.setattr("provisioning.clients.cloudflare.RETRIES", 0)
+    monkeypatch.setattr("clients.cloudflare.RETRIES", 0)
     files = {
         **dict.fromkeys(("/InRelease", "/dists/trixie/InRelease"), (site.folder / "InRelease").read_bytes()),
         **dict.fromkeys(("/image.raw", "/index.yaml"), 200),

@@ -15,10 +15,11 @@ import yaml
 from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 
+from common.errors import ActionFailed
 from common.poll import poll
 from environments.load import find_environment, load_environment
 from environments.roles import Role
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions import addons, drain, rolling
 from provisioning.actions.containerd import ContainerdUpgraded
 from provisioning.actions.kubeadm import select_newer_tags

@@ -6,10 +6,10 @@ import subprocess
 import pytest
 from pydantic import ValidationError
 
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from environments.roles import Role
 from environments.sections.storage import CHECKPOINT_INTERVAL_MIN_MS
-from provisioning.action import ActionFailed
-from provisioning.clients.ssh import CommandResult
 from provisioning.durability.probe import explain_result
 from provisioning.nodes.texts import ndb_config
 from provisioning.php import SOURCES, create_settings

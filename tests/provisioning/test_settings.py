@@ -6,10 +6,10 @@ from unittest import mock
 import pytest
 import requests
 
+from clients.wordpress import WordPressClient, WordPressError
+from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
-from provisioning.action import ActionFailed
 from provisioning.actions.settings import SiteSettings, password_digest
-from provisioning.clients.wordpress import WordPressClient, WordPressError
 
 ENVIRONMENT = load_environment(find_environment("lab"))
 ADMINISTRATOR = ENVIRONMENT.wordpress.admin_user

@@ -5,11 +5,12 @@ from unittest import mock
 
 import pytest
 
+from clients.proxmox import OFFLINE
+from clients.proxmox_ha import HaManager
+from common.errors import ActionFailed
 from environments.placement import place_machines
-from provisioning.action import ActionFailed, BuildFailed
+from provisioning.action import BuildFailed
 from provisioning.backup.machines import back_up
-from provisioning.clients.proxmox import OFFLINE
-from provisioning.clients.proxmox_ha import HaManager
 from provisioning.removal import list_removals
 from provisioning.target.cluster_preflight import check_spanning_networks
 from provisioning.target.disks import parse_storages

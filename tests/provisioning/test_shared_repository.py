@@ -19,6 +19,7 @@ from unittest import mock
 
 import pytest
 
+from clients.ssh import CommandResult
 from common.poll import poll
 from environments.load import find_environment
 from environments.model import Environment
@@ -26,7 +27,6 @@ from environments.roles import Role
 from provisioning.backup.declared import BackupsDeclared
 from provisioning.backup.restore import list_backups, restore_files
 from provisioning.backup.settings import DONE, DUMP, FOLDER, RESTIC, create_backup_files
-from provisioning.clients.ssh import CommandResult
 from tests.support.restic import create_repository
 
 pytestmark = pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")

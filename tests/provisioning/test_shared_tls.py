@@ -8,11 +8,11 @@ import pytest
 import requests
 from kubernetes.client import Configuration
 
+from clients.cloudflare import Account
+from clients.kube_login import create_pool
 from common.tls import create_tls_context
 from common.tls_adapter import OwnCaAdapter
 from lab.daemon.certificates import ensure_certificate
-from provisioning.clients.cloudflare import Account
-from provisioning.clients.kube_login import create_pool
 from tests.support.unreliable import ScriptedResponse, serve_responses
 
 

@@ -4,9 +4,9 @@ import subprocess
 
 import pytest
 
+from common.errors import ActionFailed
 from environments.model import Environment, Machine
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.restarts import find_restart_reasons
 from provisioning.target.survey import KUBEADM_MARKER, READ, Contents, ndb_configuration, node_ids, parse
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from common.errors import ActionFailed
 from environments.load import (
     FOLDER,
     find_environment,
@@ -13,7 +14,6 @@ from environments.load import (
     read_settings,
     validate_settings,
 )
-from provisioning.action import ActionFailed
 from provisioning.actions.addons import name_flannel_image
 from provisioning.actions.control_plane import parse_settings
 from provisioning.actions.kubeadm import Kubeadm, cluster_documents

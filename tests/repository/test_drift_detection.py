@@ -10,6 +10,8 @@ from unittest import mock
 import pytest
 
 from certificate.promises import list_scenarios
+from clients import cloudflare as account
+from clients.local_state import State
 from environments.load import find_environment, load_environment
 from environments.model import Environment
 from provisioning import bringup
@@ -18,8 +20,6 @@ from provisioning.actions.kubeadm import JoinSecrets, cluster_documents, init_do
 from provisioning.actions.machines import desired_config
 from provisioning.actions.site import create_manifests, create_secret
 from provisioning.actions.site_files import create_config_map
-from provisioning.clients import cloudflare as account
-from provisioning.target.state import State
 from steps.drift import PARTS
 from tests.sabotage.catalogue import ALL_MUTATIONS
 from tests.sabotage.features import FEATURES, SCENARIOS

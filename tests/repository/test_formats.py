@@ -19,18 +19,18 @@ from certificate.record import CertificateUnreadable, Record
 from chaos.evaluation.drill import evaluate_record
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.record.history import History, HistoryError
+from clients.local_state import State
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from common.formats import FORMAT
 from environments.load import EnvironmentInvalid, load_environment, parse_environment, read_settings
 from load.capacity.result import CapacityResult
 from load.results import record
 from load.results.objective import summarize_record
-from provisioning.action import ActionFailed
 from provisioning.backup.restore import FORMAT_TAG, BackupDamaged, list_backups, restore_files
 from provisioning.backup.settings import DUMP, RESTIC
-from provisioning.clients.ssh import CommandResult
 from provisioning.target import survey
 from provisioning.target.record import encode_text
-from provisioning.target.state import State
 
 SAMPLES = Path(__file__).parents[1] / "samples"
 NEWER, UPGRADE = FORMAT + 1, "upgrade haproof"

@@ -28,7 +28,10 @@ IDS = [*(f"P{number}" for number in range(1, 15)), *(f"M{number}" for number in 
 PACKAGES = (
     "common",
     "environments",
+    "clients",
+    "results",
     "provisioning",
+    "health",
     "existing",
     "steps",
     "chaos",
@@ -43,7 +46,7 @@ PACKAGES = (
 MAY_SLEEP = ("common/poll.py", "chaos/record/rates.py", "load/workers/generator.py", "load/workers/precise_timer.py")
 RULES: list[tuple[Rule, Sequence[str]]] = [
     (house_rules.asynchronous, ("steps",)),
-    (house_rules.sleeping, ("common", "steps", "chaos", "diagnosis", "provisioning", "existing", "load")),
+    (house_rules.sleeping, tuple(set(PACKAGES) - {"environments", "certificate", "lab", "nightly", "haproof"})),
     (house_rules.knowing_the_lab, tuple(folder for folder in PACKAGES if folder != "lab")),
     (house_rules.swallowing, PACKAGES),
     (house_rules.keeping_state, ("steps",)),

@@ -9,17 +9,17 @@ from pathlib import Path
 
 from kubernetes.client.exceptions import ApiException
 
-from chaos.state import TargetState
+from clients.kubernetes import UNAVAILABLE, Cluster
+from common.parallel import in_parallel
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import Finding, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Environment, Machine
 from environments.permission import explain_denial
 from environments.roles import Role
+from health.built import TargetState
 from lab.daemon.supervisor import ADMINISTRATOR
-from provisioning.actions.machines import in_parallel
 from provisioning.build import Reporter
-from provisioning.clients.kubernetes import UNAVAILABLE, Cluster
 from provisioning.consent import accept
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
 from steps.cluster.cluster import list_unready_workloads

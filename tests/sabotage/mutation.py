@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 
+from clients.durable import SYNC, changing
 from common.verdict import Verdict
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.clients.durable import SYNC, changing
 from tests.sabotage.features import CLAIMS, LAYERS, SCENARIOS
 from tests.sabotage.harness import MutationHarness
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from chaos.state import TargetState
 from common.poll import NotYet
 from common.verdict import Verdict
 from diagnosis.cause import SiteState
 from diagnosis.checks import ANSWER_S, diagnose
 from environments.load import find_environment, load_environment
+from health.built import TargetState
 from tests.sabotage.layers.page_cache import ALL_REPLICAS_STOPPED, WRONG_RULES
 from tests.sabotage.matrix import MutationResult
 

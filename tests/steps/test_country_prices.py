@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from certificate.outlook import Outlook
-from provisioning.clients.wordpress import WordPressClient
+from clients.wordpress import WordPressClient
 from steps.site import country_prices
 from tests.support.cached_site import Page, run_sites
 

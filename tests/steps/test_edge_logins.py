@@ -10,15 +10,15 @@ import pytest
 import requests
 
 from certificate.promises import list_scenarios
+from clients.access import PIN_LIFE_S, LoginError
+from clients.cloudflare import Account
+from clients.local_state import State
 from common.verdict import NotTested
 from environments.edge_gaps import EXPIRY_SCENARIO, EdgeNeed, forecast_edge_gaps
 from environments.load import find_environment, load_environment, merge_settings
 from environments.model import Edge, Environment
 from environments.validation import check_edge
-from provisioning.clients.access import PIN_LIFE_S, LoginError
-from provisioning.clients.cloudflare import Account
 from provisioning.edge.publish import AccessDeclared, TunnelDeclared
-from provisioning.target.state import State
 from steps.site import logins as steps
 from steps.site import pins, public_host
 from tests.support.live_edge import live_edge

@@ -17,15 +17,15 @@ from certificate.promises import Promise, list_scenarios, needs_nas, needs_page_
 from certificate.run.scenarios import ScenarioResults
 from certificate.verdict import NOT_SELECTED, classify_error, evaluate, select_deciding_finding
 from chaos.drills import DRILLS
+from clients import arp
+from clients.proxmox import NetworkCard, Vm, parse_cards
+from clients.ssh import CommandResult, Unreachable
 from common.poll import DeadlineExceeded
 from common.verdict import Emulated, Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import AddressRange, Machine
 from environments.roles import Role
 from lab.mirror.recipes import wordpress
-from provisioning.clients import arp
-from provisioning.clients.proxmox import NetworkCard, Vm, parse_cards
-from provisioning.clients.ssh import CommandResult, Unreachable
 from steps import guests, machines
 from steps.assertions import assert_no_failures
 from steps.cluster import certificates, cluster, dns, growth, nodes, pods, services

@@ -13,7 +13,7 @@ from environments.load import find_environment, load_environment
 from nightly.problems import WARNING, Results
 from provisioning.remote import apt
 from provisioning.remote.findings import Problem
-from steps.outlook import fixes
+from steps.latent_faults import fixes
 
 SUPPORTED = load_environment(find_environment("supported"))
 TODAY = date(2027, 1, 4)

@@ -9,8 +9,8 @@ import pytest
 
 from environments.load import find_environment, load_environment
 from environments.roles import Role
-from steps.outlook import peers
-from steps.outlook.connections import Connection, list_connections, open_connections
+from steps.latent_faults import peers
+from steps.latent_faults.connections import Connection, list_connections, open_connections
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,11 @@ import pytest
 
 from certificate.outlook import Outlook
 from chaos.record.browser import HEADERS
+from clients.wordpress import WordPressClient
 from diagnosis.cause import Conclusion, SiteState
 from lab.mirror.recipes.wordpress import WordPress
 from lab.mirror.store import builds
 from lab.paths import Paths
-from provisioning.clients.wordpress import WordPressClient
 from steps.cluster.pods import Pod
 from steps.site import page_cache as steps
 from steps.site.country_prices import explain_country_prices, list_prices

@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 from kubernetes import client
 
-from provisioning.clients import pods as client_pods
-from provisioning.clients.pods import execute
-from provisioning.clients.ssh import CommandResult
+from clients import pods as client_pods
+from clients.pods import execute
+from clients.ssh import CommandResult
 from steps.cluster import pods
 
 

@@ -11,7 +11,7 @@ import pytest
 from certificate.promises import get_tags, list_scenarios
 from chaos.record.ledger import delete_leftovers
 from chaos.record.workload import PostWriter
-from provisioning.clients.wordpress import Post, WordPressClient
+from clients.wordpress import Post, WordPressClient
 from steps.site import vip, wordpress
 from tests.sabotage.features import FEATURES
 

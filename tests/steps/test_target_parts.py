@@ -27,11 +27,15 @@ from kubernetes.client import (
 )
 
 from chaos.record.ledger import PREFIX, TABLE_PREFIX
+from clients.local_state import State
+from clients.public import PublicResponse, redirects_to_login
+from clients.ssh import Shell
+from clients.wordpress import Post, WordPressClient, png
+from common.errors import ActionFailed
 from environments.model import AddressRange, Environment
 from environments.roles import Role
 from lab.nfs.rpc import parse_results, read_record
 from lab.nfs.xdr import Reader, Writer
-from provisioning.action import ActionFailed
 from provisioning.actions import updates
 from provisioning.actions.ndb import MemberState, NdbCluster, has_joined, parse_show
 from provisioning.actions.preparation import armor_key, create_node_job, ndb_members
@@ -44,11 +48,7 @@ from provisioning.actions.site import (
 )
 from provisioning.actions.sql_node import Database, quote_schema, quote_sql
 from provisioning.actions.updates import pending_updates
-from provisioning.clients.public import PublicResponse, redirects_to_login
-from provisioning.clients.ssh import Shell
-from provisioning.clients.wordpress import Post, WordPressClient, png
 from provisioning.edge.connector import render_token_file
-from provisioning.target.state import State
 from provisioning.target.survey import node_ids
 from steps.cluster.pods import Pod
 from steps.site import administration, public_host, storage, wordpress

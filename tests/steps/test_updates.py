@@ -10,11 +10,12 @@ from unittest import mock
 import pytest
 from starlette.testclient import TestClient
 
+from clients.ssh import CommandResult
+from common.errors import ActionFailed
 from common.verdict import NotTested
 from lab.wordpress_org import create_app
-from provisioning.action import ActionFailed, Interruption
+from provisioning.action import Interruption
 from provisioning.actions import updates
-from provisioning.clients.ssh import CommandResult
 from steps.site.updates import up_to_date
 
 

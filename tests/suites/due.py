@@ -15,19 +15,20 @@ RECORDING = "certificate/example.html"  # it is made from a result, so it outdat
 PRODUCT = (
     *("certificate/*", "chaos/*", "common/*", "conftest.py", "environments/*", "existing/*", "features/*"),
     *("diagnosis/*", "haproof/*", "lab/*", "load/*", "nightly/*", "provisioning/*", "steps/*"),
+    *("clients/*", "health/*", "results/*"),
 )
 BUILD = ("provisioning/actions/*", "provisioning/nodes/*", "provisioning/bringup.py", "provisioning/build.py")
 FAULTS = ("chaos/faults/*", "chaos/runner.py", "chaos/drills.py", "chaos/schedule.py")
-JUDGE = ("chaos/evaluation/*", "chaos/record/*", "chaos/budgets.py", "chaos/timers.py", "certificate/tolerances.py")
+JUDGE = ("chaos/evaluation/*", "chaos/record/*", "chaos/budgets.py", "results/timers.py", "results/tolerances.py")
 CACHE = ("provisioning/page_cache/*", "*/page-cache*", "*/page_cache.py", "environments/cached.toml")
 HOSTS = ("*/hosts.py", "*/proxmox_ha.py", "lab/pve/*", "environments/cluster.toml")
-EXISTING = ("existing/*", "chaos/existing/*", "*/own_site.py", "environments/site.py")
+EXISTING = ("existing/*", "chaos/existing/*", "health/existing*", "*/existing_site.py", "environments/site.py")
 SCENARIOS = ("features/*", "steps/*")
 WORDPRESS = ("provisioning/php/*", "*/sql_node.py", "*/ndb.py", "lab/mirror/recipes/mysql.py")
 UNSYNCED = ("lab/guests/unsynced.py", "lab/guests/container.py")
 # What a part tests beyond `make test`. The files that its steps name count too. A part without a row tests everything.
 SUBJECTS = {
-    "incidents": ("diagnosis/*", "chaos/state.py", "chaos/status.py", "haproof/report.py", "*/package_keys.py"),
+    "incidents": ("diagnosis/*", "health/*", "haproof/report.py", "*/package_keys.py"),
     "neighbours": ("provisioning/target/*", "provisioning/removal.py", "provisioning/edge/*", "*/actions/machines.py"),
     "rebuild": ("provisioning/backup/*", *BUILD),
     "hosts": (*HOSTS, "provisioning/removal.py"),

@@ -9,13 +9,13 @@ from typing import Literal
 import psutil
 from pydantic import AwareDatetime, BaseModel, ConfigDict
 
-from certificate.impact import VisitorLoss
 from certificate.output.attestation import NotSigned, default_key, verify
 from certificate.output.page import RESULTS, DrillView, list_drills
 from certificate.record import CertificateUnreadable, Record
 from certificate.verdict import CORE, Outcome
 from chaos.drills import DRILLS
 from common.verdict import Gap, Verdict
+from results.impact import VisitorLoss
 from tests.suites.table import DESIGNS
 
 FILE = "docs/reference/results.jsonl"  # in docs/, where a new line is no change of the code

@@ -4,13 +4,13 @@ import tomllib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from certificate.names import OF_MACHINES, SERVICES
-from certificate.promises import OWN_SITE, get_tags, list_scenarios
-from certificate.tolerances import CACHE_TOLERANCES, TOLERANCES
+from certificate.promises import EXISTING_SITE, get_tags, list_scenarios
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.kinds import KINDS
 from chaos.faults.selection import CANDIDATES, GROUPS
 from chaos.own.sentences import SENTENCES
+from results.names import OF_MACHINES, SERVICES
+from results.tolerances import CACHE_TOLERANCES, TOLERANCES
 
 ROOT = Path(__file__).parents[2]
 FEATURES = ROOT / "features"
@@ -24,7 +24,7 @@ design, and M its improvements. Not every [design](../concepts/designs.md) keeps
 {built}
 
 ## On an existing site
-The other promises do not apply to an [existing site](../start/own-site.md).
+The other promises do not apply to an [existing site](../start/existing-site.md).
 
 {existing}
 
@@ -35,7 +35,7 @@ DRILLS_PAGE = """\
 
 [Run drills](../chaos.md) explains their use. A certification runs the **core** drills. A fault can last longer than
 listed, so that another machine has time to take over. `upgrade` and `update` [measure maintenance](../versions.md).
-An existing site has [other drills](../start/own-site.md).
+An existing site has [other drills](../start/existing-site.md).
 
 {drills}
 
@@ -73,7 +73,7 @@ def render_pages() -> dict[Path, str]:
 def _render_promises() -> str:
     promises = tomllib.loads((FEATURES / "promises.toml").read_text())["promise"]
     built = [(row["id"], row["text"], _link_features(row["id"])) for row in promises]
-    existing = [(row["id"], row[OWN_SITE]) for row in promises if OWN_SITE in row]
+    existing = [(row["id"], row[EXISTING_SITE]) for row in promises if EXISTING_SITE in row]
     return PROMISES_PAGE.format(
         built=_format_table(("id", "promise", "scenarios"), built),
         existing=_format_table(("id", "promise"), existing),

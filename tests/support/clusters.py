@@ -3,11 +3,11 @@
 import re
 from pathlib import Path
 
-from environments.site import OwnSite
+from clients.kubeconfig import ClusterReader, ClusterUnreadable
+from environments.site import ExistingSite
 from existing.advice.overview import survey_cluster
 from existing.cluster.discovery import discover
 from existing.cluster.session import SiteSession
-from provisioning.clients.kubeconfig import ClusterReader, ClusterUnreadable
 
 PATH = re.compile(r"/(?:api/v1|apis/[^/]+/[^/]+)(?:/namespaces/([^/]+))?/([^/]+)(?:/([^/]+))?")
 ALL, HOST = "n1 n2 n3", "blog.example.org"
@@ -57,7 +57,7 @@ class SampleCluster:
 
     def open(self, site=None, **settings):
         """Discover the site; returns a session that reads this cluster."""
-        own = OwnSite(name="home", kubeconfig="none", site={"url": f"https://{HOST}", **(site or {})}, **settings)
+        own = ExistingSite(name="home", kubeconfig="none", site={"url": f"https://{HOST}", **(site or {})}, **settings)
         return type("SampleSession", (SiteSession,), {"reader": self}).of(own, discover(own, self, None))
 
     def survey(self):

@@ -18,16 +18,17 @@ from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS
 from chaos.evaluation.drill import evaluate_record
 from chaos.faults.kinds import get_kind
-from chaos.faults.selection import HOST, RoleSnapshot
+from chaos.faults.selection import HOST
 from chaos.limits import compute_time_limits, outlast_takeovers
 from chaos.planning import list_targets, select_targets
 from chaos.record.history import DrillHeader, FaultEvent, History, Phase, ProbeResult, StoredItem, WriteResult
 from chaos.runner import plan_drill
-from chaos.timers import Timers
 from common.verdict import Finding, Inconclusive, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.placement import place_machines
 from environments.roles import Role
+from health.roles import RoleSnapshot
+from results.timers import Timers
 from steps.drills import DrillRunner
 from tests.chaos.test_chaos_steps import OF_NODES
 from tests.sabotage.features import FEATURES

@@ -16,15 +16,16 @@ from unittest.mock import Mock
 
 from certificate import versions
 from certificate.history import figures
-from chaos import monitor, runner, state
-from chaos.faults.selection import RoleSnapshot
+from chaos import monitor, runner
 from chaos.record.history import EventWriter, ProbeResult, StateChange, StoredItem, WriteResult
-from chaos.timers import Timers
+from clients.local_state import State
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from existing.cluster import session as site_session
+from health import built as state
+from health.roles import RoleSnapshot
 from provisioning import session
-from provisioning.target.state import State
+from results.timers import Timers
 
 INTERVAL_S = 0.05
 PROBED = ("vip", "public", "page/vip", "page/public", "sql", "api/read", "api/write")

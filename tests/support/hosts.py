@@ -6,15 +6,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from unittest import mock
 
+from clients.local_state import State
+from clients.proxmox import ProxmoxClient, RetryPolicy, locate_machines
 from environments.load import find_environment, merge_settings, read_settings
 from environments.model import Environment
 from provisioning.actions.machines import MachineContext, MachinesReachable, TemplateMade, list_creation_actions
 from provisioning.actions.proxmox_ha import MachinesManaged
 from provisioning.build import run_actions
-from provisioning.clients.proxmox import ProxmoxClient, RetryPolicy, locate_machines
 from provisioning.session import Session
 from provisioning.target.preflight import HypervisorFit
-from provisioning.target.state import State
 from tests.support.lab_client import SECRET
 from tests.support.lab_cluster import BMC_PASSWORD, LabCluster
 

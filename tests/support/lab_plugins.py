@@ -8,15 +8,16 @@ from typing import Any
 
 import requests
 
+from clients.pods import execute
+from clients.public import PublicHost
+from clients.wordpress import WordPressClient
 from common.poll import poll
+from environments.layout import NAMESPACE
 from environments.roles import Role
 from lab.edge.imap import ImapServer
 from lab.paths import Paths
 from provisioning.actions.addons import replace_pods
-from provisioning.actions.site import NAMESPACE, create_private_route, site_pods
-from provisioning.clients.pods import execute
-from provisioning.clients.public import PublicHost
-from provisioning.clients.wordpress import WordPressClient
+from provisioning.actions.site import create_private_route, site_pods
 from provisioning.nas.jobs import on_files
 from provisioning.session import Session
 from steps.site.wordpress import AS_SITE, FILES

@@ -14,6 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+from clients.cloudflare import Account
+from clients.public import PublicHost
 from common.poll import NotYet, poll
 from environments.load import find_environment, load_environment
 from environments.model import Environment
@@ -21,8 +23,6 @@ from lab.daemon import credentials
 from lab.mirror.recipes.cloudflared import PROGRAM
 from lab.mirror.store import builds
 from lab.paths import Paths
-from provisioning.clients.cloudflare import Account
-from provisioning.clients.public import PublicHost
 from tests.support.served import run_server
 
 CHECKOUT = Path(__file__).parents[2]

@@ -12,10 +12,10 @@ from proxmoxer import ProxmoxAPI
 from rich.console import Console
 
 from chaos.faults.journal import Journal
-from chaos.state import TargetState
 from common.poll import NotYet, poll
 from common.tls_adapter import OwnCaAdapter
 from environments.load import find_environment, load_environment
+from health.built import TargetState
 from lab.daemon import namespace
 from lab.daemon.lock import find_running_daemon
 from lab.paths import Paths

@@ -4,11 +4,11 @@ import shlex
 import subprocess
 from collections.abc import Sequence
 
+from clients.ssh import CommandResult, Shell
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from provisioning.actions.indexes import IndexesAdded
 from provisioning.actions.sql_node import Database
-from provisioning.clients.ssh import CommandResult, Shell
 from tests.support.live_ndb import LiveNdb, create_command
 from tests.support.live_plugins import PluginSite
 

@@ -19,7 +19,10 @@ import psutil
 import pymysql
 import requests
 
+from clients.ssh import CommandResult
+from clients.wordpress import WordPressClient
 from common.poll import NotYet, poll
+from environments.layout import NAMESPACE
 from environments.model import Environment
 from environments.secret import SecretRef
 from lab import smtp
@@ -28,10 +31,8 @@ from lab.mirror.recipes.images import PATH
 from lab.mirror.recipes.wordpress import WordPress
 from lab.mirror.store import builds
 from lab.paths import Paths
-from provisioning.actions.site import NAMESPACE, create_manifests, create_secret
+from provisioning.actions.site import create_manifests, create_secret
 from provisioning.actions.site_files import create_config_map
-from provisioning.clients.ssh import CommandResult
-from provisioning.clients.wordpress import WordPressClient
 from tests.support.live_edge import CHECKOUT
 
 VIP = IPv4Address("127.0.0.100")
@@ -184,7 +185,7 @@ class LiveSite:
         self.replica.callback(first.kill)
 
     def execute(self, _core, _namespace, _pod, argv: list[str], timeout_s: float = 60) -> CommandResult:
-        """Replaces `provisioning.clients.pods.execute`."""
+        """Replaces `clients.pods.execute`."""
         command = ["nsenter", "-t", str(self.pid), "--mount", "--pid", "--root", "--wd", *argv]
         done = subprocess.run(
             command, env=self.variables, capture_output=True, text=True, timeout=timeout_s, check=False

@@ -19,9 +19,10 @@ import requests
 from chaos.record.probe import AnyProbe, PageProbe, ProbePlan
 from chaos.record.recorder import start_recorder
 from chaos.record.services import PATH, plan_probes
-from chaos.state import TargetState
+from common.parallel import in_parallel
 from common.poll import NotYet, poll
-from provisioning.actions.machines import MachineContext, TemplateMade, in_parallel, list_creation_actions
+from health.built import TargetState
+from provisioning.actions.machines import MachineContext, TemplateMade, list_creation_actions
 from provisioning.session import Session, open_session
 from tests.benchmarks.ruler import run_silent_server
 from tests.support.processes import list_children

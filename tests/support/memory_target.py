@@ -21,25 +21,26 @@ import requests
 import yaml
 from kubernetes.client.exceptions import ApiException
 
+from clients.cloudflare import ORIGIN_TIMEOUTS, IngressRule, Record, Tunnel
+from clients.local_state import State
+from clients.proxmox import HypervisorError, Vm
+from clients.ssh import CommandResult, Unreachable
+from clients.wordpress import NO_DATABASE, WordPressError
+from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning import bringup
-from provisioning.action import Action, ActionFailed
+from provisioning.action import Action
 from provisioning.actions.machines import REMOVED_TAG
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.settings import password_digest
 from provisioning.actions.sql_node import FURTHER_GRANTS
 from provisioning.backup.rebuild import STAGING, SiteSource
 from provisioning.build import Reporter, run_actions
-from provisioning.clients.cloudflare import ORIGIN_TIMEOUTS, IngressRule, Record, Tunnel
-from provisioning.clients.proxmox import HypervisorError, Vm
-from provisioning.clients.ssh import CommandResult, Unreachable
-from provisioning.clients.wordpress import NO_DATABASE, WordPressError
 from provisioning.consent import Ask, Consent, accept
 from provisioning.nodes.job import Job, NdbJob, NodeResult, PreparationResult
 from provisioning.nodes.texts import digest, ndb_config
-from provisioning.target.state import State
 from provisioning.target.survey import Survey
 from tests.support.leases import create_coordination
 

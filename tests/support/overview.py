@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from clients.kubeconfig import ClusterUnreadable
 from existing.advice.overview import survey_cluster
 from existing.advice.overview_output import format_overview
 from existing.rules import Rule
-from provisioning.clients.kubeconfig import ClusterUnreadable
 from tests.support.clusters import DISK, NFS, RBD, homelab
 from tests.support.served import run_server
 
@@ -58,7 +58,7 @@ def render_pages() -> dict[Path, str]:
     rows = [f"| {rule} | {rule.statement} | {rule.basis} | {rule.evidence} |" for rule in Rule]
     parts = {
         DOCS.parent / "README.md": "\n".join(["```", *lines[: lines.index("", 2)], "```"]),
-        DOCS / "start/own-site.md": "\n".join(["```", *lines, "```"]),
+        DOCS / "start/existing-site.md": "\n".join(["```", *lines, "```"]),
         DOCS / "concepts/predictions.md": "\n".join(
             ["| rule | what it says | basis | evidence |", "|---" * 4 + "|", *rows]
         ),

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from certificate.own_site import find_site_limits, read_site_promises
+from certificate.existing_site import find_site_limits, read_site_promises
 from certificate.record import PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import classify_error
 from chaos.budgets import BudgetContext
@@ -18,20 +18,20 @@ from chaos.drills import DRILLS
 from chaos.evaluation.visitors import measure_impact
 from chaos.existing.drills import create_machine_drills
 from chaos.faults.kinds import HostFault
-from chaos.faults.selection import RoleSnapshot
 from chaos.limits import compute_time_limits
 from chaos.maintenance import MAINTENANCE
 from chaos.own.drills import read_own_drills
 from chaos.planning import list_targets
 from chaos.record.history import LINE, History, StoredItem
 from chaos.runner import plan_drill
-from chaos.timers import Timers
 from common.formats import FORMAT
 from common.verdict import Finding, Inconclusive, NotTested, Verdict
 from environments.roles import Role
 from existing.cluster.session import open_site
+from health.roles import RoleSnapshot
+from results.timers import Timers
 from steps.drills import DrillRunner
-from steps.own_site import ROWS, list_site_scenarios
+from steps.existing_site import ROWS, list_site_scenarios
 from tests.sabotage.features import FEATURES
 from tests.support import existing_site
 from tests.support.drill_records import (

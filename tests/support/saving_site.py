@@ -15,12 +15,12 @@ import psutil
 import pymysql
 import requests
 
+from clients.ssh import CommandResult
 from common.poll import NotYet, poll
 from environments.model import Environment
 from environments.sections.storage import CHECKPOINT_INTERVAL_MIN_MS
 from provisioning.actions.session_table import define_sessions
 from provisioning.actions.sql_node import FURTHER_GRANTS, Database
-from provisioning.clients.ssh import CommandResult
 from provisioning.durability.clock import READ_EPOCH
 from provisioning.durability.table import CLOCK, CREATE_CLOCK
 from provisioning.php import FOLDER

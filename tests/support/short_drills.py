@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.existing import drills
-from chaos.timers import Budget
 from haproof.launcher import main
+from results.timers import Budget
 
 
 def shorten_drills(monkeypatch):

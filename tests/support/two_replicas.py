@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from clients.ssh import CommandResult
 from environments.model import Environment
-from provisioning.clients.ssh import CommandResult
 from provisioning.php import FOLDER
 from tests.support.live_site import VIP, LiveSite, live_site
 

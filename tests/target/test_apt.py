@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
+from common.errors import ActionFailed
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from provisioning.actions.package_keys import UsedSource, require_valid_key
 from provisioning.session import open_session
 from tests.support.web_files import serve_files

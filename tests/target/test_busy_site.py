@@ -15,8 +15,11 @@ from contextlib import contextmanager
 import pytest
 
 from chaos.drills import DRILLS
+from clients.pods import execute
+from clients.wordpress import WordPressClient
 from common.page_cache import BYPASS_HEADERS
 from common.poll import poll
+from environments.layout import NAMESPACE
 from environments.roles import Role
 from load import campaign
 from load.brake import FAULT_PATIENCE_S
@@ -27,9 +30,7 @@ from load.results.report import DATA
 from load.run import create_header
 from load.run import run as send_load
 from load.workers.arrivals import Shape, build_segments
-from provisioning.actions.site import NAMESPACE, site_pods
-from provisioning.clients.pods import execute
-from provisioning.clients.wordpress import WordPressClient
+from provisioning.actions.site import site_pods
 from provisioning.session import open_session
 from steps.site.wordpress import AS_SITE, FILES
 from tests.support.lab_plugins import LabSite

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from clients.public import PublicHost
 from common.poll import poll
 from environments.load import find_environment, load_environment
 from provisioning.actions.addons import retry_until_done
-from provisioning.clients.public import PublicHost
 from provisioning.session import Session
 from provisioning.target.identity import identify_target
 from tests.support.live_lab import ROOT

@@ -8,12 +8,12 @@ import re
 
 import pytest
 
-from certificate.impact import Impact
-from certificate.prediction import PredictedLoss
+from clients.proxmox import ProxmoxClient
 from common.poll import poll
 from environments.load import load_site
 from lab import provider
-from provisioning.clients.proxmox import ProxmoxClient
+from results.impact import Impact
+from results.prediction import PredictedLoss
 from tests.support.home_site import FIRST, MIRROR, NAME, NODES, VMIDS
 from tests.target import test_home_site
 from tests.target.test_home_site import RECOVERY_TIMEOUT_S

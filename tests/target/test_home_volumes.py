@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import requests
 
-from certificate.impact import Impact
-from certificate.prediction import RIGHT_WITHIN_S, RIGHT_WITHIN_SHARE
 from common.poll import DeadlineExceeded, poll
 from existing.advice.prediction import DETACH_S
+from results.impact import Impact
+from results.prediction import RIGHT_WITHIN_S, RIGHT_WITHIN_SHARE
 from tests.support.home_site import FIRST, NAME, NODES, VIRTUAL_ADDRESS
 from tests.target import test_home_site
 from tests.target.test_home_remedies import kubectl, write_file

@@ -7,11 +7,11 @@ from unittest import mock
 
 import pytest
 
+from clients.proxmox_ha import HaManager
+from clients.public import PublicHost
 from common.verdict import Verdict
 from environments.load import find_environment
 from provisioning.backup.machines import back_up
-from provisioning.clients.proxmox_ha import HaManager
-from provisioning.clients.public import PublicHost
 from provisioning.session import open_session
 from tests.sabotage.harness import prepare_harness
 from tests.sabotage.layers.hosts import MUTATIONS

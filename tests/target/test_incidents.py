@@ -13,9 +13,9 @@ from pymysql.constants import COMMAND
 
 from certificate.record import Record
 from chaos.record.services import _site_database
+from common.errors import ActionFailed
 from common.poll import NotYet, poll
 from environments.roles import Role
-from provisioning.action import ActionFailed
 from tests.support.live_lab import ROOT, changed, run_haproof
 
 pytestmark = [pytest.mark.lab, pytest.mark.incidents]

@@ -17,13 +17,13 @@ from unittest import mock
 
 import pytest
 
+from clients.local_state import State
 from common.poll import poll
 from environments.load import find_environment, load_environment
 from lab import provider
 from lab.daemon.lock import find_running_daemon
 from lab.paths import Paths
 from provisioning import bringup
-from provisioning.target.state import State
 from provisioning.target.survey import KUBEADM_MARKER
 from tests.support.live_lab import ROOT, build, create_api_client, run_in_lab
 from tests.support.processes import list_children

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from certificate.impact import Impact
-from certificate.prediction import PredictedLoss
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from provisioning.session import open_session
+from results.impact import Impact
+from results.prediction import PredictedLoss
 from tests.support.live_lab import wait_until_healthy
 from tests.target.test_owner import run
 

@@ -12,10 +12,10 @@ import sys
 
 import pytest
 
+from clients.wordpress import png
 from common.poll import poll
 from environments.roles import Role
 from provisioning.actions.site import read_place
-from provisioning.clients.wordpress import png
 from provisioning.nas.jobs import on_files
 from provisioning.session import open_session
 from tests.support import killed_move

@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 
 from certificate.record import Record
+from clients.proxmox import ProxmoxClient
 from common.poll import NotYet, poll
 from environments.load import load_environment
 from environments.model import NO_EDGE
 from environments.roles import Role
-from provisioning.clients.proxmox import ProxmoxClient
 from provisioning.session import Session
 from tests.support.live_lab import ROOT, wait_until_healthy
 from tests.support.neighbour import write_neighbour

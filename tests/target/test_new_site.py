@@ -14,13 +14,13 @@ from pathlib import Path
 import pytest
 
 from certificate.versions import list_components
+from clients.public import PublicHost
 from common.poll import poll
 from lab import provider, wordpress_org
 from lab.mirror import content, store
 from lab.mirror.recipes import kubernetes_1_36, new_wordpress
 from lab.mirror.recipes.images import registry_config
 from lab.paths import Paths
-from provisioning.clients.public import PublicHost
 from provisioning.report import WOULD_CHANGE
 from provisioning.session import open_session
 from provisioning.target.releases import find_following, read_containerd

@@ -17,12 +17,12 @@ import pytest
 from certificate.record import Record
 from certificate.verdict import Outcome
 from chaos.record.ledger import delete_leftovers
+from clients.proxmox import select_own_vms
 from common.verdict import Verdict
 from environments.roles import Role
 from lab import provider
 from lab.paths import Paths
 from provisioning.backup.content import CACHE
-from provisioning.clients.proxmox import select_own_vms
 from provisioning.session import Session, open_session
 from tests.support.live_lab import ROOT, wait_until_healthy
 from tests.support.owner_file import (

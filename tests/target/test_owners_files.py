@@ -12,12 +12,12 @@ import subprocess
 import pytest
 import requests
 
-from certificate.impact import Impact
 from certificate.record import Record
 from certificate.verdict import Outcome
 from common.verdict import Verdict
 from environments.roles import Role
 from provisioning.session import open_session
+from results.impact import Impact
 from tests.support.lab_plugins import LabSite
 from tests.support.live_lab import wait_until_healthy
 from tests.support.wheel import install_wheel

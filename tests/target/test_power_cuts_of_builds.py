@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from common.parallel import in_parallel
 from common.poll import poll
 from environments.roles import Role
 from lab.daemon.cgroup import Cgroup
 from lab.paths import Paths
-from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.nodes.installations import MARKERS
 from provisioning.session import open_session

@@ -8,16 +8,16 @@ from collections.abc import Callable
 
 import pytest
 
+from clients.local_state import State
+from clients.proxmox import Vm, select_own_vms
+from clients.public import PublicHost
+from common.parallel import in_parallel
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
 from provisioning.backup.rebuild import NEWEST, open_repository
 from provisioning.backup.restore import list_backups
 from provisioning.backup.settings import UNIT
-from provisioning.clients.proxmox import Vm, select_own_vms
-from provisioning.clients.public import PublicHost
 from provisioning.session import Session
 from provisioning.target.identity import hash_placement, identify_target
-from provisioning.target.state import State
 from tests.support.live_lab import build
 from tests.target.test_site_edits import find_page_error, log_in_as_editor, publish_content
 

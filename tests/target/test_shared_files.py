@@ -11,11 +11,11 @@ from dataclasses import dataclass
 
 import pytest
 
+from clients.ssh import CommandResult
+from common.parallel import in_parallel
 from common.poll import NotYet, poll
 from environments.model import Machine
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
-from provisioning.clients.ssh import CommandResult
 from provisioning.session import Session
 
 pytestmark = [pytest.mark.lab, pytest.mark.emulation]

@@ -10,11 +10,11 @@ import pytest
 import requests
 
 from certificate.pytest_plugin import EXIT_INCONCLUSIVE
-from chaos.page_cache import connect_reader
 from common import background
 from common.page_cache import GRACE_S, LIFETIME_S, read_cache_label
 from common.poll import poll
 from environments.roles import Role
+from health.page_cache import connect_reader
 from provisioning.session import open_session
 from steps.site.page_cache import TOOLBAR, Caches, await_stored, check_own_pages, find_woocommerce
 from tests.plugins.test_real_plugins import FOLDER

@@ -8,13 +8,13 @@ from functools import partial
 import pytest
 
 from certificate.record import Record
-from certificate.waits import SHOPPERS, describe_waits
 from chaos.record.shoppers import WARM_UP_ORDERS
-from chaos.state import TargetState
 from common.verdict import Verdict
 from environments.roles import NAS_UNIT, Role
+from health.built import TargetState
 from provisioning.nas.place import MARKER
 from provisioning.session import open_session
+from results.waits import SHOPPERS, describe_waits
 from tests.plugins.test_real_plugins import FOLDER, list_plugins
 from tests.support.lab_nas import find_site
 from tests.support.lab_plugins import LabSite

@@ -17,6 +17,9 @@ import pytest
 import requests
 from rich.console import Console
 
+from clients.proxmox import select_own_vms
+from clients.public import PublicHost
+from clients.wordpress import Media, Post, WordPressClient, png
 from environments.load import parse_environment
 from environments.model import Environment
 from environments.roles import Role
@@ -26,9 +29,6 @@ from provisioning.backup.rebuild import open_repository
 from provisioning.backup.restore import list_backups
 from provisioning.bringup import create_actions
 from provisioning.build import run_actions
-from provisioning.clients.proxmox import select_own_vms
-from provisioning.clients.public import PublicHost
-from provisioning.clients.wordpress import Media, Post, WordPressClient, png
 from provisioning.consent import accept
 from provisioning.report import ProgressPrinter
 from provisioning.session import Session

@@ -7,14 +7,15 @@ from unittest import mock
 import pytest
 from pydantic import BaseModel
 
+from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from common.poll import NotYet, poll
+from environments.layout import NAMESPACE, SELECTOR
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import Action, BuildFailed
 from provisioning.actions.ndb import NdbStarted
-from provisioning.actions.site import NAMESPACE, SELECTOR, SiteDeclared, SiteInstalled, SiteRunning, unready_replicas
+from provisioning.actions.site import SiteDeclared, SiteInstalled, SiteRunning, unready_replicas
 from provisioning.build import run_actions
-from provisioning.clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from provisioning.session import Session
 from tests.support.live_lab import build, build_target
 

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from clients.wordpress import WordPressError
 from common.poll import poll
 from environments.roles import Role
-from provisioning.clients.wordpress import WordPressError
 from provisioning.session import open_session
 from provisioning.target.survey import UPGRADING
 from tests.support.live_lab import ROOT, build, export_commit, run_module, stop_lab

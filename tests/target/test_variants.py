@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import requests
 
+from clients.wordpress import summarize_page
 from common.poll import DeadlineExceeded, poll
 from environments.model import Environment
-from provisioning.clients.wordpress import summarize_page
 from provisioning.session import Session
 from steps.site.wordpress import create_visitor
 from tests.support.live_lab import ROOT, build, build_target, write_variant

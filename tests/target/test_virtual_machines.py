@@ -13,6 +13,7 @@ import pytest
 from rich.console import Console
 
 from chaos.faults.kinds import KINDS, FaultTarget
+from clients.ssh import Unreachable
 from common.poll import NotYet, poll
 from environments.load import find_environment
 from environments.model import Machine
@@ -30,7 +31,6 @@ from provisioning.actions.machines import (
 from provisioning.actions.preparation import NodesPrepared
 from provisioning.actions.site import MOUNT_OPTIONS
 from provisioning.build import run_actions
-from provisioning.clients.ssh import Unreachable
 from provisioning.report import ProgressPrinter
 from provisioning.session import Session, open_session
 from provisioning.target.survey import Survey

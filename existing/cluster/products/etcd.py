@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Danger, Risk
 from existing.cluster.objects import (
     CONTROL_PLANE_LABELS,
@@ -11,7 +12,6 @@ from existing.cluster.objects import (
     get_name,
     list_nodes,
 )
-from provisioning.clients.kubeconfig import Item
 
 ROLE = "node-role.kubernetes.io/etcd"
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Danger, Part, PartKind, Risk, Start, Takeover, Timer, Volume
 from existing.cluster.objects import ClusterObjects, get_owner, list_nodes, once_per_cluster
 from existing.cluster.volumes import read_attributes
 from existing.rules import Rule
-from provisioning.clients.kubeconfig import Item
 
 VERSION = "longhorn.io/v1beta2"
 POLICY = "longhorn-system/settings.longhorn.io/node-down-pod-deletion-policy"

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable, Iterator, Mapping
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Danger, Risk
 from existing.cluster.objects import ClusterObjects, count_wanted, get_condition, get_namespace
-from provisioning.clients.kubeconfig import Item
 
 IS_HEALTHY: Mapping[str, Callable[[Item], bool]] = {
     "mariadbs.k8s.mariadb.com": lambda item: get_condition(item, "Ready").get("status") == "True",

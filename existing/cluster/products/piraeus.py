@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Part, PartKind, Risk, Takeover, Timer, Volume
 from existing.cluster.objects import ClusterObjects, get_annotations, has_image, once_per_cluster
 from existing.rules import Rule
-from provisioning.clients.kubeconfig import Item
 
 DRIVER = "linstor.csi.linbit.com"
 EVICTION = Takeover(rule=Rule.PIRAEUS, steps=(("the HA controller evicts it", Timer(length_s=10)),))

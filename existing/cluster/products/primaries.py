@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Start, Takeover, Timer
 from existing.cluster.objects import ClusterObjects, get_image, get_labels, get_owner, list_arguments, once_per_cluster
 from existing.rules import Rule
-from provisioning.clients.kubeconfig import Item
 
 UNKNOWN = Takeover(rule=Rule.NO_TIME)
 

@@ -3,8 +3,8 @@
 import re
 from dataclasses import dataclass
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import ClusterObjects, get_image, get_owner, has_image, list_arguments, mentions
-from provisioning.clients.kubeconfig import Item
 
 DATABASE_VARIABLES = ("WORDPRESS_DB_HOST", "WORDPRESS_DATABASE_HOST", "MARIADB_HOST")  # the last two are Bitnami's
 DATABASE_PROXIES = r"proxysql\d*|maxscale|\w*proxy|router|pgbouncer|pgpool\d*|pgcat|vtgate|envoy|nginx|socat|klipper-lb"

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Danger, Part, PartKind, Risk, Takeover, Volume
 from existing.cluster.objects import ClusterObjects, get_condition, get_name, list_nodes
 from existing.cluster.volumes import read_attributes
-from provisioning.clients.kubeconfig import Item
 
 VERSION = "ceph.rook.io/v1"
 # Starts of the names of health checks that say nothing about copies or quorum.

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
+from clients.kubeconfig import Item
 from existing.cluster.facts import Part, Risk, Takeover, Volume
 from existing.cluster.objects import ClusterObjects
 from existing.cluster.products import longhorn, piraeus, rook
-from provisioning.clients.kubeconfig import Item
 
 
 class StorageProduct(Protocol):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import (
     ClusterObjects,
     get_annotations,
@@ -14,7 +15,6 @@ from existing.cluster.objects import (
 from existing.cluster.scheduling import pod_security, webhooks
 from existing.cluster.scheduling.quotas import KINDS, explain_missing_resources
 from existing.cluster.scheduling.resources import parse_amounts, read_resources, sum_resources
-from provisioning.clients.kubeconfig import Item
 
 VERSIONS = {
     "resourcequotas": "v1",

@@ -3,8 +3,8 @@
 import json
 from collections.abc import Iterator, Sequence
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import ClusterObjects, get_labels, get_name, is_ready, once_per_cluster
-from provisioning.clients.kubeconfig import Item
 
 UNREACHABLE, NOT_READY = "node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"
 EVICTING, BARRING = {"key": UNREACHABLE, "effect": "NoExecute"}, {"key": UNREACHABLE, "effect": "NoSchedule"}

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import list_containers
-from provisioning.clients.kubeconfig import Item
 
 LABEL = "pod-security.kubernetes.io/enforce"
 CAPABILITIES = {

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from itertools import groupby, islice, permutations, product
 from typing import TypeVar
 
+from clients.kubeconfig import Item
 from existing.cluster.disruption import protects
 from existing.cluster.scheduling.placement import Placement
 from existing.cluster.scheduling.shapes import Resident, Shape
-from provisioning.clients.kubeconfig import Item
 
 ORDERS_MAX = 120  # of Pods that are equally important
 PRIORITY_SHIFT = 2**31  # the scheduler adds this to each priority of a sum, so that more victims always weigh more

@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import get_name, list_containers, selects
 from existing.cluster.scheduling.resources import ONE, PODS, parse_amounts, read_resources, sum_resources
 from existing.cluster.scheduling.shapes import Shape
-from provisioning.clients.kubeconfig import Item
 
 COMPUTE, KINDS = ("cpu", "memory"), ("requests", "limits")
 OBJECTS = "count/pods"  # counts a Pod for as long as it exists

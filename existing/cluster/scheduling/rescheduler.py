@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Hashable, Iterator, Sequence
 from functools import cached_property
 
+from clients.kubeconfig import Item
 from existing.cluster.disruption import list_budgets
 from existing.cluster.objects import ClusterObjects, get_labels, get_name, get_owner, list_nodes, once_per_cluster
 from existing.cluster.products.storage import read_takeover
@@ -28,7 +29,6 @@ from existing.cluster.scheduling.shapes import Resident, Shape
 from existing.cluster.scheduling.worst_order import WorstOrder
 from existing.cluster.volumes import is_on_one_node, list_persistent_volumes, list_volumes
 from existing.rules import Rule
-from provisioning.clients.kubeconfig import Item
 
 REPLACING = ("deployment", "replicaset", "replicationcontroller")  # kinds that replace a Pod which cannot end
 WAITING = ("statefulset", "daemonset", "pod")  # kinds that do not; a Job or an operator may do either

@@ -8,8 +8,8 @@ from functools import cache
 
 from kubernetes.utils import parse_quantity
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import ClusterObjects, get_name, once_per_cluster
-from provisioning.clients.kubeconfig import Item
 
 Amounts = Mapping[str, int]
 PODS, ONE = "pods", 1000

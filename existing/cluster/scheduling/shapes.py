@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import (
     ClusterObjects,
     get_labels,
@@ -18,7 +19,6 @@ from existing.cluster.objects import (
 )
 from existing.cluster.scheduling.nodes import list_accepting_nodes
 from existing.cluster.scheduling.resources import ATTACHED, ONE, PODS, Amounts, sum_resources
-from provisioning.clients.kubeconfig import Item
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 ANY_ADDRESS = "0.0.0.0"

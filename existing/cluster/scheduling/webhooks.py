@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from clients.kubeconfig import Item
 from existing.cluster.objects import ClusterObjects, get_labels, get_name, get_namespace, read_namespace_labels, selects
-from provisioning.clients.kubeconfig import Item
 
 VERSION = "admissionregistration.k8s.io/v1"
 MUTATING, VALIDATING = "mutatingwebhookconfigurations", "validatingwebhookconfigurations"

@@ -6,13 +6,13 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from chaos.faults import scripts
+from clients.pods import ETCDCTL
 from common.poll import poll
 from environments.roles import Role
 from provisioning.actions.addons import DNS_LABEL, METALLB_NAMESPACE, DnsSpread
 from provisioning.actions.control_plane import MANIFEST
 from provisioning.actions.kubelet import CONFIG as KUBELET_CONFIG
 from provisioning.bringup import create_actions
-from provisioning.clients.pods import ETCDCTL
 from steps.cluster.cluster import list_unready_nodes
 from tests.sabotage.harness import KUBECTL, MutationHarness
 from tests.sabotage.layers.nodes import last_worker

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
+from common.parallel import in_parallel
 from environments.roles import Role
-from provisioning.actions.machines import in_parallel
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.actions.sql_node import RESERVED_IDS, quote_sql
 from provisioning.nodes.ndb import CONFIG, SQL_CONFIG

@@ -12,12 +12,12 @@ from ipaddress import IPv4Interface
 from pathlib import Path
 from typing import Any
 
+from clients.cloudflare import Account, Application, IngressRule, Policy
+from common.errors import ActionFailed
 from common.poll import NotYet, poll
 from environments.roles import Role
 from lab import edge
 from lab.paths import Paths
-from provisioning.action import ActionFailed
-from provisioning.clients.cloudflare import Account, Application, IngressRule, Policy
 from provisioning.edge.connector import UNIT
 from provisioning.edge.forms import list_guards
 from provisioning.edge.publish import (

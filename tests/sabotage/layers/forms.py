@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from provisioning.clients.cloudflare import Account
+from clients.cloudflare import Account
 from provisioning.edge.forms import FormsClosed, FormsOpened
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.layers.site import ACCEPT_PASSWORDS, install_plugin

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from provisioning.actions.site import NAME, create_manifests
+from environments.layout import NAME
+from provisioning.actions.site import create_manifests
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.layers.site import install_plugin, patch_pods
 from tests.sabotage.mutation import Mutation, TargetChange

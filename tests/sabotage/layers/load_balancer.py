@@ -4,11 +4,11 @@ import json
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
-from chaos.state import TargetState
 from common.poll import poll
+from environments.layout import NAME, NAMESPACE
 from environments.roles import Role
+from health.built import TargetState
 from provisioning.actions.addons import PoolDeclared
-from provisioning.actions.site import NAME, NAMESPACE
 from tests.sabotage.harness import MutationHarness
 from tests.sabotage.layers.cluster import patch_object, run_kubectl
 from tests.sabotage.mutation import Mutation, TargetChange, run_on, select

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from chaos.state import TargetState
 from common.poll import poll
 from environments.roles import Role
+from health.built import TargetState
 from provisioning.actions.site import site_pods
 from provisioning.page_cache import layout
 from steps.site.page_cache import Caches, await_stored, check_each_cache, check_stored_front_page

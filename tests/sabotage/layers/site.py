@@ -5,15 +5,13 @@ import json
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
+from environments.layout import NAME, NAMESPACE, SELECTOR
 from provisioning.actions.site import (
     CLAIM,
     MOUNT_OPTIONS,
-    NAME,
-    NAMESPACE,
     READINESS_PROBE,
     RESOLVER,
     SECRET,
-    SELECTOR,
     VOLUME,
     SiteDeclared,
     SiteRunning,

@@ -1,0 +1,1 @@
+"""The vocabulary of results, which drills, predictions and certificates share."""

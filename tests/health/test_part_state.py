@@ -1,0 +1,58 @@
+"""States are data: their words decide nothing, and the plain text of released callers means the same."""
+
+import copy
+import json
+from dataclasses import replace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from health import part_state
+from health.part_state import Kind, PartState, to_state
+from tests.diagnosis.test_status import HEALTHY, PARTS, analyze
+
+STATES = (
+    *(one for one in vars(part_state).values() if isinstance(one, PartState)),
+    PartState("HTTP 500"),
+    PartState.unread("MaxRetryError"),
+    PartState.down(["srvdbm01", "srvdbm02"], starting=["srvdbm02"]),
+    PartState.down(["srvdbm-sql01"]),
+)
+ANY_STATE = st.just(part_state.HEALTHY_STATE) | st.sampled_from(STATES)
+
+
+def reword(state, text):
+    other = PartState(text, state.kind)
+    other.machines, other.starting = state.machines, state.starting
+    return other
+
+
+@given(
+    states=st.fixed_dictionaries(dict.fromkeys(PARTS, ANY_STATE)),
+    outside=st.fixed_dictionaries(dict.fromkeys(("public", "access", "account"), ANY_STATE)),
+    text=st.sampled_from([str(state) for state in STATES]),
+    has_power=st.booleans(),
+)
+def test_other_words_change_neither_the_answer_nor_its_commands(states, outside, text, has_power):
+    def answer(word):
+        checks = replace(
+            HEALTHY,
+            states={name: word(state) for name, state in states.items()},
+            power=HEALTHY.power if has_power else {},
+            **{name: word(state) for name, state in outside.items()},
+        )
+        conclusion = analyze(checks)
+        return conclusion.site, conclusion.commands, conclusion.is_certain
+
+    assert answer(lambda state: reword(state, text)) == answer(lambda state: state)
+
+
+@pytest.mark.parametrize("state", STATES, ids=str)
+def test_plain_text_and_copies_have_the_same_facts(state):
+    assert vars(to_state(json.loads(json.dumps(state)))) == vars(copy.deepcopy(state)) == vars(state)
+
+
+def test_member_that_is_starting_is_not_down():
+    state = PartState.down(["a", "b"], starting=["b"])
+    assert (state, state.kind, state.machines, state.starting) == ("down: a, b (starting)", Kind.DOWN, ("a",), ("b",))
