@@ -16,7 +16,7 @@ def main() -> None:
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(TREE), os.environ.get("PYTHONPATH"))))
     os.environ["PYTHONSAFEPATH"] = "1"
     from common.command import COMMAND
-    from haproof.commands import app
+    from haproof.commands.main import app
 
     os.environ[COMMAND] = find_own_command(Path(sys.argv[0]))
     app(prog_name="haproof")

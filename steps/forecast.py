@@ -1,18 +1,14 @@
 """Which promises a full test run will leave untested, why, and the line or option that changes it; needs no target.
 
 It calls the checks that stop the run's steps, and evaluates their results by the certificate's rules.
-`python -m steps.forecast NAME|FILE` prints the forecast for a run with `--chaos`.
 """
 
 import shlex
-import sys
 import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-
-import typer
 
 from certificate.limits import mark_unbuilt
 from certificate.promises import Promise, applies_to, get_tags, list_scenarios, read
@@ -23,7 +19,6 @@ from common.command import spell
 from common.verdict import Finding, Gap, NotTested, Verdict
 from environments.backup_place import NO_CHOICE, lacks_choice
 from environments.edge_gaps import forecast_edge_gaps
-from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import NO_EDGE, Environment
 from environments.permission import explain_denial
 from environments.placement import explain_weak_design
@@ -217,17 +212,3 @@ def describe_run(environment: Environment, env: str, chaos: str | None = None) -
     command = shlex.join(["haproof", "certify", f"--env={env}", *(["--chaos", named] if named else [])])
     failure = f"\n\nM3 fails: {NO_CHOICE}" if lacks_choice(environment) else ""
     return f"{format_forecast(forecast_run(environment, named))}\nThat run: {spell(command)}{failure}"
-
-
-def main(name_or_file: str) -> None:
-    """Print the forecast, and the command that it is for."""
-    try:
-        environment = load_environment(find_environment(name_or_file))
-    except EnvironmentInvalid as error:
-        sys.stderr.write(f"{error}\n")
-        raise typer.Exit(1) from error
-    sys.stdout.write(f"{describe_run(environment, name_or_file)}\n")
-
-
-if __name__ == "__main__":
-    typer.run(main)

@@ -103,7 +103,7 @@ def check_restore(survey: Survey) -> None:
     if unfinished and not survey.restoring:
         raise ActionFailed(
             f"the site is incomplete, because the restore of {unfinished} was interrupted; nothing was changed. Run "
-            "the same command with --restore again"
+            "the same `haproof restore` again"
         )
     restored = survey.find_restore("restored")
     begun = unfinished or restored

@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from typer.testing import CliRunner
 
 from certificate import versions
-from certificate.__main__ import app
 from certificate.history.archive import Archive
 from certificate.history.figures import FRONT_PAGE, collect_drill_figures, collect_scenario_figures, measure_front_page
 from certificate.history.trend import compare_figures, effect
@@ -34,6 +33,7 @@ from common.verdict import Finding, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Environment, Machine
 from environments.roles import Role
+from haproof.commands.certificate import app
 from results.redaction import Redactor
 from tests.load.test_load_generator import site, url
 from tests.support.neighbour import write_neighbour

@@ -6,7 +6,7 @@ from urllib.parse import unquote
 
 from typer.testing import CliRunner
 
-from certificate.__main__ import app
+from haproof.commands.certificate import app
 from tests.support.readme import LABEL
 
 

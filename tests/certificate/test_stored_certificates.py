@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from certificate.__main__ import app
 from certificate.record import FILE, CertificateUnreadable, Record
 from certificate.verdict import Outcome, Rules
 from common.verdict import Gap, Verdict
+from haproof.commands.certificate import app
 
 SAMPLES = Path(__file__).parents[1] / "samples"
 WARNING = "Warning: This certificate follows earlier rules, which could certify a target"

@@ -17,7 +17,6 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos import commands
-from chaos.__main__ import app
 from chaos.evaluation import readings, report
 from chaos.evaluation.outages import find_all_outages
 from chaos.faults import healer
@@ -30,6 +29,7 @@ from chaos.record.workload import EditorLogin, RowWriter, WritePlan
 from clients.local_state import EnvironmentLocked, State
 from common.cpu_priority import prioritize_session
 from common.poll import NotYet, poll
+from haproof.commands.chaos import app
 from provisioning.session import Session
 from results.timers import Timers
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS, create_programs

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from chaos.__main__ import app
 from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.loss import is_delay_only
 from chaos.evaluation.outages import Outage
@@ -33,6 +32,7 @@ from chaos.record.history import (
     WriteResult,
 )
 from common.verdict import Verdict
+from haproof.commands.chaos import app
 
 SERVICES = ("vip", "sql", "ndb", "nfs", "public", "pod/a", "pod/b", "page/vip", "page/public")
 INTERVALS_S = dict.fromkeys(SERVICES, 0.1)

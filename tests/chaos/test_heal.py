@@ -11,7 +11,6 @@ from unittest.mock import Mock
 import pytest
 from typer.testing import CliRunner
 
-from chaos.__main__ import app
 from chaos.backups import explain_running_backup
 from chaos.existing import drills
 from chaos.faults import drain, marks
@@ -21,6 +20,7 @@ from clients.proxmox import HypervisorError, ProxmoxClient
 from clients.ssh import Shell
 from common.verdict import NotTested
 from existing.cluster.session import open_site
+from haproof.commands.chaos import app
 from lab.pve import role
 from tests.chaos.test_drains_and_hosts import ALLOWED, is_cordoned, plan
 from tests.chaos.test_existing_site_drills import pve, run_short_drill, session_with_ssh, site  # noqa: F401 - fixtures

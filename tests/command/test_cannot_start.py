@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from chaos.faults.journal import HealFailed
 from clients.local_state import EnvironmentLocked
 from environments.load import find_environment
-from haproof.commands import app
+from haproof.commands.main import app
 from tests.support.commands import ROOT, list_commands
 from tests.support.dumps import create_dump, write_site
 

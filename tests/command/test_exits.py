@@ -22,7 +22,7 @@ from common.folders import abbreviate_home
 from common.options import describe_group
 from common.redaction.streams import OUTPUT
 from haproof import report
-from haproof.commands import app
+from haproof.commands.main import app
 from tests.support.commands import ROOT, list_commands
 from tests.support.dumps import create_dump, write_site
 from tests.support.existing_site import serve_site

@@ -18,7 +18,7 @@ import json, sys, typer
 from haproof.launcher import TREE
 assert TREE.name == "tree"
 sys.path.insert(0, str(TREE))
-from haproof.commands import app
+from haproof.commands.main import app
 root = typer.main.get_command(app)
 for line in json.load(sys.stdin):
     command, words = root, list(line)

@@ -17,7 +17,7 @@ from environments.load import find_environment, load_without_secrets, read_setti
 from environments.model import Environment
 from environments.private import read_public_text
 from environments.site import ExistingSite
-from haproof.commands import app
+from haproof.commands.main import app
 from results.redaction import Redactor
 from tests.leaks import find_leaks, find_secrets
 from tests.support.existing_site import serve_site

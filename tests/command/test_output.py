@@ -12,15 +12,15 @@ from typer.testing import CliRunner
 from certificate.output.terminal import format_failures
 from common.errors import ActionFailed, explain_request_error
 from environments.model import Visit
-from haproof.commands import app
-from load.__main__ import ShapeName, Visits
+from haproof.commands.load import ShapeName, Visits
+from haproof.commands.main import app
 from load.workers.arrivals import Shape
 from provisioning.action import BuildFailed
 from tests.support.commands import ROOT, list_commands
 
 ALL_HELP = """
 import sys
-from haproof.commands import GROUPS, app
+from haproof.commands.main import GROUPS, app
 for group in [*GROUPS, "build", "chaos run", "load run", "night setup", "lab exec", "lab cache prune"]:
     app([*group.split(), "--help"], standalone_mode=False)
 print(*sys.modules, file=sys.stderr)
@@ -44,7 +44,7 @@ def test_help_is_plain_and_fits_80_columns(name):
 def test_options_after_the_machine_belong_to_the_executed_command(separator, monkeypatch):
     mock, words = Mock(), ["grep", "--help", "-c", "--", "a b"]
     for name in ("_require_daemon", "_find_vmid", "_execute_on_machine"):
-        monkeypatch.setattr(f"lab.__main__.{name}", mock)
+        monkeypatch.setattr(f"haproof.commands.lab.{name}", mock)
     assert CliRunner().invoke(app, ["lab", "exec", "worker", *separator, *words]).exit_code == 0
     assert mock.call_args.args[-1] == words
 

@@ -14,7 +14,7 @@ from clients.proxmox import Vm
 from clients.ssh import CommandResult
 from common.errors import ActionFailed
 from environments.load import load_environment
-from haproof.commands import app
+from haproof.commands.main import app
 from provisioning.session import Session
 from tests.leaks import find_leaks
 

@@ -17,7 +17,7 @@ from certificate.record import Record
 from chaos import baseline
 from chaos.evaluation import report
 from chaos.record.history import FILE, ProbeResult, StoredItem, WriteResult
-from haproof.commands import app
+from haproof.commands.main import app
 from haproof.compare.output import HEADLINES
 from load.capacity.result import NO_FAULT, CapacityResult, CapacitySearch, TrialRecord
 from load.capacity.search import Phase

@@ -13,7 +13,7 @@ from chaos import affected, commands
 from clients.local_state import State
 from environments.roles import Role
 from haproof import build
-from haproof.commands import app
+from haproof.commands.main import app
 from provisioning.bringup import create_actions
 from provisioning.build import BuildResult
 from tests.support.drill_records import load

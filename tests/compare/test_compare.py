@@ -20,7 +20,7 @@ from chaos.evaluation import report
 from chaos.record.history import FILE, Aborted, Phase, StateChange
 from clients.local_state import State
 from common.verdict import NotTested
-from haproof.commands import app
+from haproof.commands.main import app
 from nightly.runs import Commands
 from results.redaction import Redactor
 from results.timers import TIMERS, Timers

@@ -10,7 +10,7 @@ import yaml
 from typer.testing import CliRunner
 
 from existing.advice.overview import survey_cluster
-from haproof.commands import app
+from haproof.commands.main import app
 from tests.existing.test_any_application import LOSSES, REMEDIES
 from tests.existing.test_needs import with_learning
 from tests.existing.test_reported_outages import REPORTS

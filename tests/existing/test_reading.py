@@ -16,7 +16,7 @@ from environments.load import EnvironmentInvalid
 from existing.advice.text import format_check
 from existing.cluster import objects
 from existing.cluster.session import open_site
-from haproof.commands import app
+from haproof.commands.main import app
 from health.existing import SiteState
 from tests.support import existing_site
 from tests.support.clusters import homelab

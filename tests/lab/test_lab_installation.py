@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 from typer.testing import CliRunner
 
-from haproof.commands import app
+from haproof.commands.main import app
 from lab import installation, provider
 from lab.daemon import capacity
 from lab.daemon.doctor import PACKAGES

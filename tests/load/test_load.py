@@ -20,7 +20,7 @@ from typer.testing import CliRunner
 
 from environments.load import find_environment, load_environment
 from environments.model import Objective, Visit
-from load.__main__ import app
+from haproof.commands.load import app
 from load.capacity import report as capacity_report
 from load.capacity import search as capacity
 from load.capacity import usl

@@ -17,8 +17,8 @@ from clients.local_state import State
 from common.errors import ActionFailed
 from common.poll import DeadlineExceeded
 from environments.model import Objective
+from haproof.commands import load as command
 from health.built import UnreadableResponse
-from load import __main__ as command
 from load import campaign, disruptions
 from load.capacity.result import CapacityResult
 from load.capacity.trials import InvalidTrial, Trials

@@ -583,11 +583,11 @@ def test_only_the_generator_imports_locust() -> None:
     ]
     assert {path.parent.name for path in files} == {"workers"}
     assert not {"arrivals.py", "visit.py"} & {path.name for path in files}
-    assert not list_imported("load.__main__, load.campaign", "locust", "gevent")
+    assert not list_imported("haproof.commands.load, load.campaign", "locust", "gevent")
 
 
 def test_load_command_does_not_import_libraries_that_only_a_target_needs() -> None:
-    assert not list_imported("load.__main__", "kubernetes", "cloudflare", "provisioning", "pytest")
+    assert not list_imported("haproof.commands.load", "kubernetes", "cloudflare", "provisioning", "pytest")
 
 
 def list_imported(modules: str, *names: str) -> list[str]:

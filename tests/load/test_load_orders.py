@@ -17,7 +17,7 @@ from chaos.record.shoppers import WARM_UP_ORDERS
 from common.errors import ActionFailed
 from common.page_cache import BYPASS_COOKIE_NAME
 from environments.model import Visit
-from load import __main__ as command
+from haproof.commands import load as command
 from load import campaign
 from load.capacity import report as capacity_report
 from load.capacity.answers import CAUSE, LIMIT, ORDERS, PEAK, REMEDY

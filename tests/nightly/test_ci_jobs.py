@@ -11,7 +11,7 @@ import yaml
 from typer.testing import CliRunner
 
 from common.poll import poll
-from nightly.__main__ import app
+from haproof.commands.night import app
 from nightly.jobs import KEPT
 from nightly.runs import KILL_AFTER_S, TIMEOUT_S
 from tests.support.ci_jobs import GITLAB_GRACE_S, SYSTEMS, Pipeline, commit

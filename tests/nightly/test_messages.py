@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 from certificate.record import Notice
 from common.verdict import Finding, Verdict
-from nightly.__main__ import app
+from haproof.commands.night import app
 from nightly.memory import NightError, find_file
 
 FAILED, REPAIRED = "haproof lab: 1 failed", "haproof lab: 1 repaired"

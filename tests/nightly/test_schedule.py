@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from certificate.record import Notice
 from common.verdict import Finding, Verdict
-from nightly.__main__ import app
+from haproof.commands.night import app
 from nightly.metrics import RULES
 
 needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")

@@ -514,7 +514,7 @@ def test_restore_killed_after_any_command_can_be_repeated(
             break
         if target.guests[240].disk.restored.startswith("restoring"):
             before = target.copy()
-            with pytest.raises(BuildFailed, match=r"the site is incomplete.*--restore again"):
+            with pytest.raises(BuildFailed, match=r"the site is incomplete.*haproof restore` again"):
                 build(target, environment)
             assert target == before
             rejected_builds += 1

@@ -14,10 +14,10 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos import commands
-from chaos.__main__ import app
 from clients.local_state import EnvironmentLocked
 from common.poll import poll
 from common.verdict import Verdict
+from haproof.commands.chaos import app
 from lab.pve.hypervisor import POOL
 from provisioning.actions.machines import config_changes
 from provisioning.session import Session

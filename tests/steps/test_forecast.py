@@ -1,20 +1,17 @@
 """`--plan` says which promises stay untested, and its lines change that."""
 
-import io
 import tomllib
 from types import SimpleNamespace
 
 import pytest
-from rich.console import Console
 
 from certificate.promises import get_tags, list_scenarios, needs_nas, needs_page_cache
 from common.verdict import NotTested
 from environments.edge_gaps import forecast_edge_gaps
 from environments.load import find_environment, load_environment, merge_settings
 from environments.model import Environment
-from provisioning.report import print_forecast
 from steps import drills
-from steps.forecast import FEATURES, forecast_run, format_forecast, list_step_checks
+from steps.forecast import FEATURES, describe_run, forecast_run, format_forecast, list_step_checks
 from tests.support.owner_file import NAME, add_planned_lines, write_guide_file
 
 SCENARIOS = [one for one in list_scenarios(FEATURES) if not (needs_page_cache(one) or needs_nas(one))]
@@ -141,9 +138,7 @@ def test_forecast_fits_a_terminal_except_for_lines_to_copy():
 
 
 def test_plan_of_a_build_prints_the_forecast():
-    console = Console(file=io.StringIO())
-    print_forecast(console, "lab")
-    assert console.file.getvalue().splitlines()[1:] == [
+    assert describe_run(load_environment(find_environment("lab")), "lab").splitlines() == [
         "A full test run can test 16 of 18 promises; not tested: M1, M2",
         "  M1: the target has one host (hypervisor.hosts)",
         "  M2: the target has no shared storage (hypervisor.shared_storage)",

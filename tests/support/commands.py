@@ -1,6 +1,5 @@
 """Writes docs/reference/commands.md from the help texts of all commands: `python -m tests.support.commands`."""
 
-import importlib
 import re
 import subprocess
 import sys
@@ -11,11 +10,10 @@ from typing import Any
 
 import typer
 
-from haproof.commands import app as haproof
+from haproof.commands.main import app as haproof
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/reference/commands.md"
-MODULES = ("provisioning", "provisioning.removal", "chaos", "load", "certificate", "nightly", "lab")
 EXIT_CODES = re.compile(r"\s*Exit codes: (.*)", re.DOTALL)
 INTRODUCTION = """\
 # Commands
@@ -61,11 +59,6 @@ def render() -> str:
     return "\n".join([INTRODUCTION, *codes, "", *sections])
 
 
-def render_clone() -> str:
-    """Return such a page for the commands of a clone."""
-    return "\n".join(["## `pytest`", *_describe_pytest(), *(line for one in MODULES for line in _describe_module(one))])
-
-
 @cache
 def read_pytest_help() -> str:
     command = [sys.executable, "-m", "pytest", "--help"]
@@ -79,18 +72,6 @@ def _describe_pytest() -> Iterator[str]:
     for option, description in re.findall(r"^  (-\S.*?)(?:  +|\n +)(\S.*(?:\n {6,}.*)*)", help_text, re.MULTILINE):
         yield f"| `{_format_cell(option)}` | {_format_cell(description)} |"
     yield ""
-
-
-def _describe_module(module: str) -> Iterator[str]:
-    main = importlib.import_module(f"{module}.__main__" if "." not in module else module)
-    if hasattr(main, "app"):
-        command = typer.main.get_command(main.app)
-    else:
-        app = typer.Typer(add_completion=False)
-        app.command()(main.main)
-        command = typer.main.get_command(app)
-    for name, one in _walk(f"python -m {module}", command):
-        yield from _describe_command(name, one)
 
 
 def _describe_command(name: str, command: Any) -> Iterator[str]:

@@ -26,7 +26,7 @@ TAKEOVER_S = 60
 def ha_target(lab_target: Session) -> Iterator[Session]:
     """The lab's target with the environment file `ha`; removed afterwards."""
     yield Session(*identify_target(load_environment(find_environment("ha"))))
-    removal = [sys.executable, "-m", "provisioning.removal", "--env", "ha", "--confirm", "ha"]
+    removal = [sys.executable, "-m", "haproof", "remove", "--env", "ha", "--confirm", "ha"]
     subprocess.run(removal, cwd=ROOT, check=True, timeout=300)
 
 

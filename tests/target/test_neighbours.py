@@ -46,7 +46,7 @@ class Neighbour:
         return run([*words, f"--env={self.file}"], self.say, folder, variables)
 
     def remove(self) -> int:
-        return self.run("provisioning.removal", f"--confirm={load_environment(self.file).name}")
+        return self.run("haproof", "remove", f"--confirm={load_environment(self.file).name}")
 
 
 def run(words: list[str], say: Callable[[str], None], folder: Path = ROOT, variables: Mapping[str, str] = {}) -> int:

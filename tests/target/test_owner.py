@@ -129,9 +129,9 @@ def file(site, say):
 @pytest.fixture(scope="module")
 def owners_target(file, site, say):
     """The target with the owner's site. An ordinary build refuses a target whose restore was interrupted."""
-    session, build = open_session(str(file)), ("provisioning", f"--env={file}", "--yes")
-    if not select_own_vms(session.environment, session.hypervisor.vms()) or run(say, *build)[0]:
-        assert run(say, *build, "--restore", str(site))[0] == 0
+    session, options = open_session(str(file)), (f"--env={file}", "--yes")
+    if not select_own_vms(session.environment, session.hypervisor.vms()) or run(say, "haproof", "build", *options)[0]:
+        assert run(say, "haproof", "restore", str(site), *options)[0] == 0
     session = open_session(str(file))
     wait_until_healthy(session, timeout_s=600)
     delete_leftovers(session)  # of an earlier run that was killed

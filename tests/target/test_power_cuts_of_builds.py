@@ -96,9 +96,9 @@ def cut_power(session):
     in_parallel(running, hypervisor.start)
 
 
-def build_until(moments, log, env, *options):
+def build_until(moments, log, env, name="build"):
     """Kill a build at the first of these moments, and return its name; None if the build has succeeded before."""
-    command = [sys.executable, "-m", "provisioning", "--env", env, "--yes", *options]
+    command = [sys.executable, "-m", "haproof", name, "--env", env, "--yes"]
     with log.open("w") as file, subprocess.Popen(command, cwd=ROOT, stderr=file) as process:
 
         def find_moment():
@@ -138,13 +138,13 @@ def session():
 def cut_once(session, tmp_path):
     """Cuts the power at a moment of a build. After the next build, the target is healthy and has its newest post."""
 
-    def cut(has_come, *options, env=DESIGN, before=lambda: None):
+    def cut(has_come, name="build", *, env=DESIGN, before=lambda: None):
         post = log_in_as_editor(session.environment).save_private("Before a power cut", tmp_path.name)
         before()
         log = tmp_path / "cut.txt"
-        assert build_until({"now": has_come}, log, env, *options), f"the moment never came:\n{log.read_text()}"
+        assert build_until({"now": has_come}, log, env, name), f"the moment never came:\n{log.read_text()}"
         cut_power(session)
-        build_until({}, tmp_path / "next.txt", env, *options)
+        build_until({}, tmp_path / "next.txt", env, name)
         wait_until_healthy(open_session(env), timeout_s=60)
         assert tmp_path.name in log_in_as_editor(session.environment).read_content(post.id)
 
@@ -192,7 +192,7 @@ def test_update_is_continued(session, cut_once, moment):
         "a package's script runs": has_files([worker], GENERATED),
         "a worker is drained": lambda _: session.cluster.core.read_node(worker.name).spec.unschedulable,
     }
-    cut_once(moments[moment], "--update")
+    cut_once(moments[moment], "update")
     # The machine has started since the installation.
     show = f"dpkg-query --show outdated; cat {GENERATED}; test $({STARTED}) -ge $(stat -c %Y {GENERATED})"
     assert session.shell.check(worker, show).split() == ["outdated", "2", "whole"]

@@ -18,7 +18,7 @@ from provisioning.backup.restore import list_backups
 from provisioning.backup.settings import UNIT
 from provisioning.session import Session
 from provisioning.target.identity import hash_placement, identify_target
-from tests.support.live_lab import build
+from tests.support.live_lab import build, run_haproof
 from tests.target.test_site_edits import find_page_error, log_in_as_editor, publish_content
 
 pytestmark = [pytest.mark.lab, pytest.mark.rebuild]
@@ -26,7 +26,7 @@ BACKUP_TIMEOUT_S = 600
 
 
 def back_up(session: Session) -> str:
-    """Make a backup; returns the value for `--restore`."""
+    """Make a backup; returns the source for `haproof restore`."""
     environment = session.environment
     session.shell.check(environment.with_role(Role.NFS)[0], f"systemctl start {UNIT}", timeout_s=BACKUP_TIMEOUT_S)
     assert environment.backup
@@ -57,7 +57,7 @@ def test_target_is_rebuilt_from_environment_file_and_backup(lab_target: Session,
     delete_target(lab_target)
 
     started_s = time.monotonic()
-    result = build("lab", "--restore", backup)
+    result = run_haproof("restore", backup)
     say(result.stderr)
     say(f"built from the backup in {time.monotonic() - started_s:.0f} s")
     assert result.returncode == 0, result.stdout + result.stderr

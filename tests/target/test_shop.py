@@ -140,7 +140,7 @@ def test_confirmed_orders_are_in_the_restored_backup(site, sale, say):
     orders, engines = list_orders(site, product), site.list_engines()
     backup = back_up(site.session)
     delete_target(site.session)
-    assert run(say, "provisioning", "--env", ENV, "--restore", backup)[0] == 0
+    assert run(say, "haproof", "restore", backup, "--env", ENV)[0] == 0
 
     restored = LabSite(open_session(ENV))
     assert_confirmed_orders_are_stored_once(restored, product, attempts)

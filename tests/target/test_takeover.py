@@ -6,12 +6,11 @@ from certificate.history.archive import Archive
 from certificate.record import Record
 from provisioning.session import open_session
 from tests.support.live_lab import export_commit, run_module
-from tests.support.released import RELEASES
 from tests.target.test_rebuild import back_up, delete_target
 from tests.target.test_site_edits import publish_content
 
 pytestmark = [pytest.mark.lab, pytest.mark.upgrades]
-RELEASED = RELEASES[-1]
+RELEASED = "f56515b5"
 NAME = "cached"  # it has every role, and page caches
 ENV = ("--env", NAME)
 INCONCLUSIVE = 6  # the exit code of a certification with one scenario, which proves no promise

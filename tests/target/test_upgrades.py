@@ -16,7 +16,7 @@ from common.poll import poll
 from environments.roles import Role
 from provisioning.session import open_session
 from provisioning.target.survey import UPGRADING
-from tests.support.live_lab import ROOT, build, export_commit, run_module, stop_lab
+from tests.support.live_lab import ROOT, build, export_commit, run_haproof, run_module, stop_lab
 from tests.target.test_rebuild import back_up
 from tests.target.test_site_edits import Content, log_in_as_editor, publish_content
 
@@ -89,7 +89,7 @@ def test_site_of_the_released_commit_runs_on_supported_versions(tmp_path, monkey
     session = open_session("lab")  # the target has its id now
     content, backup = publish_content(session.environment), back_up(session)
     stop_lab("--delete")
-    assert run_module("provisioning", "--env", "supported", "--restore", backup) == 0
+    assert run_module("haproof", "restore", backup, "--env", "supported") == 0
     assert content.list_missing(str(open_session("supported").environment.wordpress.vip)) == []
 
 
@@ -137,5 +137,5 @@ def test_each_machine_gets_its_updates_and_restarts(upgraded_file, tmp_path):
     for machine in machines:
         assert session.shell.check(machine, "dpkg-query --show outdated").split() == ["outdated", "2"]
         assert session.shell.check(machine, STARTED) != started[machine]
-    plan = build(upgraded_file, "--plan", "--update")
+    plan = run_haproof("update", "--plan", f"--env={upgraded_file}")
     assert plan.returncode == 0, plan.stderr

@@ -1,4 +1,4 @@
-"""The commands of `haproof`. Those of a group are declared in the `__main__.py` of its package."""
+"""The commands of `haproof` that are in no group. Each group has a module of its name."""
 
 import importlib
 import signal
@@ -9,12 +9,11 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from chaos.__main__ import heal, status
 from common.errors import CommandError
 from common.options import DEFAULT_ENV, GROUPS, Chaos, Confirm, Env, GiveUp, Json, Plan, QuickGroup, Yes
+from haproof.commands.chaos import heal, status
 from haproof.location import TREE
 
-PACKAGES = {"night": "nightly"}  # of the groups that are not named like theirs
 TO_PYTEST = {"allow_extra_args": True, "ignore_unknown_options": True}
 
 
@@ -24,7 +23,7 @@ class LazyGroups(QuickGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As in click."""
         if args[0] in GROUPS:
-            module = importlib.import_module(f"{PACKAGES.get(args[0], args[0])}.__main__")
+            module = importlib.import_module(f"haproof.commands.{args[0]}")
             self.commands[args[0]] = typer.main.get_group(module.app)
             self.commands[args[0]].name = args[0]
         return super().resolve_command(ctx, args)
