@@ -1,6 +1,6 @@
 """Load tests and capacity searches against a target.
 
-Not part of `haproof.commands.load`, because `load report` needs no target and should not wait seconds for these imports.
+Not part of the command line, because `load report` needs no target and should not wait seconds for these imports.
 """
 
 import time
