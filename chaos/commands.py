@@ -56,7 +56,7 @@ from environments.permission import explain_denial
 from existing.advice.text import wrap
 from existing.cluster.session import AnySession, SiteSession, open_site
 from health.built import UNREACHABLE_ERRORS, TargetState
-from health.existing import SiteState as SiteFolder
+from health.existing import SiteState
 from provisioning.session import Session, open_session
 from results.redaction import Redactor
 
@@ -190,7 +190,7 @@ def _run_on_site(
         def run_one(drill: Drill, seed: int) -> tuple[Finding, Path | None]:
             command = build_command("run", drill.name, env=env, chaos=chaos, seed=seed)
             if dry_run:
-                faults = plan_fault(session, drill, SiteFolder(session).roles(), seed)
+                faults = plan_fault(session, drill, SiteState(session).roles(), seed)
                 plan = [wrap(line, "", "  ") for line in describe_fault(session, faults)]
                 typer.echo("\n".join([*plan, f"Nothing was changed. To run it: {command}"]))
                 session.drilled.update(machine.name for machine in faults[0].machines)

@@ -329,7 +329,7 @@ def test_site_cdn_no_user():
             return self.wfile.write(b"HTTP/1.0 200 OK\r\nCF-Cache-Status: HIT\r\nAge: 900\r\n\r\n" + stored[self.path])
 
     with run_server(ThreadingHTTPServer(("127.0.0.1", 0), Cdn)) as server:
-        server.site = site = existing_site.SiteFolder(Path.cwd(), server.server_port)
+        server.site = site = existing_site.ServedSite(Path.cwd(), server.server_port)
         session = open_site(site.write_file("[chaos]\nallowed = true\nprobes_per_second = 5"))
         probes = plan_site_probes(session).probes
         site.is_up = lambda: False

@@ -106,7 +106,7 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
-class SiteFolder:
+class ServedSite:
     """Both APIs at one port. `api_is_up` and `is_up` are called for each request. `module` is the command."""
 
     module, may_drain, protected = "haproof", True, ()
@@ -223,14 +223,14 @@ class SiteFolder:
 
 
 @contextmanager
-def serve_site(folder: Path) -> Iterator[SiteFolder]:
+def serve_site(folder: Path) -> Iterator[ServedSite]:
     with run_server(ThreadingHTTPServer(("127.0.0.1", 0), Handler)) as server:
-        server.site = SiteFolder(folder, server.server_port)
+        server.site = ServedSite(folder, server.server_port)
         yield server.site
 
 
 @contextmanager
-def serve_by_https(site: SiteFolder) -> Iterator[tuple[str, Path]]:
+def serve_by_https(site: ServedSite) -> Iterator[tuple[str, Path]]:
     """Serve the same site at a second port; yields its URL and its CA."""
     (site.folder / "tls").mkdir()
     certificate, key, ca = ensure_certificate(site.folder / "tls", ["127.0.0.1"])
