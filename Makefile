@@ -69,6 +69,7 @@ bench: setup ## how long things take here, as a table; not a test. COLD=1: every
 	$(RUN)/pytest tests -m alone
 	$(RUN)/python -m tests.benchmarks.bench $(if $(COLD),--cold)
 	$(RUN)/python -m tests.benchmarks.access_log
+	$(RUN)/python -m tests.benchmarks.commands
 	$(RUN)/python -m tests.benchmarks.cpu_shares
 	$(RUN)/python -m tests.benchmarks.dumps
 	$(RUN)/python -m tests.benchmarks.help

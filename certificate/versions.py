@@ -10,6 +10,7 @@ from typing import Any
 
 from kubernetes.client.exceptions import ApiException
 
+from certificate.history.setup import UNKNOWN
 from certificate.record import Software
 from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE
 from clients.pods import execute
@@ -21,7 +22,6 @@ from environments.roles import Role
 from provisioning.session import Session
 
 LIBRARIES = ("pytest", "pytest-bdd", "pytest-testinfra", "proxmoxer", "kubernetes", "PyMySQL", "requests", "cloudflare")
-UNKNOWN = "unknown"
 GIT_TIMEOUT_S = SCRIPT_TIMEOUT_S = 30
 STATUS = ("--no-optional-locks", "status", "--porcelain")  # a git that is killed would leave its lock in the checkout
 CODE = ("--", ".", ":!docs", ":!*.md")  # for git: all files but the documentation, where runs store their results

@@ -9,10 +9,10 @@ from pathlib import Path
 from certificate.history import setup
 from certificate.history.archive import Archive
 from certificate.history.figures import collect_drill_figures
-from certificate.history.setup import Setup
+from certificate.history.setup import UNKNOWN, Setup
 from certificate.output.evidence import make_private
 from certificate.record import SlowerFigure
-from certificate.versions import LIBRARIES, UNKNOWN, list_components
+from certificate.versions import LIBRARIES, list_components
 from chaos.evaluation.report import PAGE, PICTURE
 from common import background
 from common.digests import list_digests

@@ -1,6 +1,5 @@
 """The work of the commands of `haproof chaos`."""
 
-import json
 import random
 import subprocess
 import sys
@@ -10,11 +9,9 @@ from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from textwrap import indent
 
 import typer
 from rich.console import Console
-from rich.table import Table
 
 from certificate.history.archive import Archive
 from certificate.history.setup import Setup
@@ -23,7 +20,8 @@ from certificate.verdict import select_deciding_finding
 from chaos import baseline
 from chaos.attempts import run_attempts
 from chaos.drills import DRILLS, Drill, FaultStep
-from chaos.evaluation.drill import DrillResult, evaluate_record
+from chaos.evaluation.command import EXIT, report_evaluation_errors
+from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.report import print_result, write_report
 from chaos.existing.drills import (
     EACH_HOST,
@@ -40,7 +38,6 @@ from chaos.faults.kinds import KINDS, get_kind
 from chaos.faults.selection import CANDIDATES, select_machines, suggest_names
 from chaos.maintenance import MAINTENANCE, MaintenanceRun, plan_maintenance
 from chaos.own.drills import load_own_drills
-from chaos.own.sentences import format_sentences
 from chaos.planning import DrillNotStarted, describe_plan
 from chaos.record.history import History
 from chaos.runner import DrillRun, build_command, plan_drill
@@ -48,7 +45,6 @@ from chaos.schedule import create_drill, create_schedule, reduce_schedule
 from clients.local_state import EnvironmentLocked
 from common.errors import expecting
 from common.estimate import Durations, WorkEstimate
-from common.formats import FORMAT
 from common.statusline import LINE
 from common.verdict import Finding, NotTested, Verdict
 from environments.load import find_environment, is_existing_site, read_settings
@@ -60,28 +56,11 @@ from health.existing import SiteState
 from provisioning.session import Session, open_session
 from results.redaction import Redactor
 
-# Like those of grep: 0 passed, 1 failed, 2 an error; an inconclusive drill has a code of its own.
-EXIT = {Verdict.PROVEN: 0, Verdict.REFUTED: 1, Verdict.INCONCLUSIVE: 3, Verdict.NOT_TESTED: 3}
 ERROR_EXIT = 2
 IN_USE_EXIT = 2  # for the timer that heals, this is no failure
 
 
-def list_drills(env: str, *, as_json: bool) -> None:
-    """List all drills, with those of your feature files."""
-    drills = _load_drills(env).values()
-    if as_json:
-        rows = [{key: getattr(drill, key) for key in ("name", "description", "hold_s")} for drill in drills]
-        typer.echo(json.dumps({"format": FORMAT, "drills": rows}))
-        return
-    table = Table("drill", "what happens", "duration")
-    for drill in (drill for drill in drills if not drill.scenario):
-        table.add_row(drill.name, drill.description, f"{drill.hold_s:g} s")
-    Console().print(table)
-    # Not in the table, which would cut their long names.
-    sys.stdout.writelines(f"\n{drill.name}\n{indent(drill.scenario, '  ')}\n" for drill in drills if drill.scenario)
-
-
-def _load_drills(env: str) -> Mapping[str, Drill]:
+def load_drills(env: str) -> Mapping[str, Drill]:
     """The built-in drills and the owner's, by name; exits if a file has an error."""
     with _report_errors():
         built_in = DRILLS
@@ -89,11 +68,6 @@ def _load_drills(env: str) -> Mapping[str, Drill]:
             groups = create_drill_groups(open_site(env))
             built_in = {drill.name: drill for group in groups.values() for drill in group.values()}
         return {**built_in, **{own.drill.name: own.drill for own in load_own_drills(env)}}
-
-
-def list_steps() -> None:
-    """List the steps for your own feature files."""
-    sys.stdout.write(format_sentences())
 
 
 def list_faults() -> None:
@@ -125,7 +99,7 @@ def run(
     doing = f"the drill{'s' * (len(names) > 1)} {', '.join(names)}"
     if is_existing_site(env):
         raise typer.Exit(_run_on_site(series, doing, chaos, env, out, verbose=verbose, dry_run=dry_run))
-    drills = {**(DRILLS if {*names} <= {*DRILLS, *MAINTENANCE} else _load_drills(env)), **MAINTENANCE}
+    drills = {**(DRILLS if {*names} <= {*DRILLS, *MAINTENANCE} else load_drills(env)), **MAINTENANCE}
     for unknown in (one for one in names if one not in drills):
         sys.stderr.write(f"no drill is called “{unknown}”; {suggest_names(unknown, drills)}\n")
         raise typer.Exit(ERROR_EXIT)
@@ -326,7 +300,7 @@ def _run_drill(
         running = run_attempts(first)
     if running is first and not running.interrupted:
         work.durations.keep({name: time.monotonic() - started_s})
-    with _report_evaluation_errors():
+    with report_evaluation_errors():
         result = write_report(folder)
         make_private(folder)
         history = History.read(folder)
@@ -352,16 +326,6 @@ def _keep_baseline(session: AnySession, folder: Path, tested: Setup, redactor: R
         sys.stderr.write(f"not compared with earlier runs: {error}\n")
 
 
-@contextmanager
-def _report_evaluation_errors() -> Iterator[None]:
-    """Exit as inconclusive if the evaluation fails; the record is kept."""
-    try:
-        yield
-    except Exception as error:
-        sys.stderr.write(f"{Verdict.INCONCLUSIVE}: {type(error).__name__}: {error}\n")
-        raise typer.Exit(EXIT[Verdict.INCONCLUSIVE]) from error
-
-
 def heal(env: str) -> None:
     """Undo faults that a drill left behind."""
     try:
@@ -370,12 +334,3 @@ def heal(env: str) -> None:
     except EnvironmentLocked as error:
         error.exit_code = IN_USE_EXIT
         raise
-
-
-def judge_folder(folder: Path, *, verbose: bool) -> None:
-    """Evaluate a saved record again; needs no target."""
-    history = History.read(folder)
-    with _report_evaluation_errors():
-        result = evaluate_record(history)
-        print_result(history, result, Console(), verbose=verbose)
-    raise typer.Exit(EXIT[result.finding.verdict])

@@ -16,13 +16,14 @@ from chaos.runner import DrillRun, TargetFailed, record_fault
 from environments.model import Machine
 from health.roles import RoleSnapshot
 from provisioning.action import Action, BuildFailed, Interruption
-from provisioning.actions.rolling import RESTART, UNWATCHED, Watch, restart_order
+from provisioning.actions.rolling import UNWATCHED, Watch, restart_order
 from provisioning.actions.system_updates import MachinesUpdated
 from provisioning.actions.upgrade import KubernetesUpgraded
 from provisioning.bringup import create_actions
 from provisioning.build import run_actions
 from provisioning.consent import PlanCollector
 from provisioning.session import Session
+from results.names import RESTART
 from results.services import DATA, VISITORS, WRITES
 from results.timers import NO_OUTAGE, Timers
 

@@ -52,6 +52,7 @@ from chaos.record.history import (
     EMULATED,
     FILE,
     FIRST_ATTEMPT,
+    RATES,
     Aborted,
     DrillHeader,
     Event,
@@ -70,7 +71,7 @@ from chaos.record.history import (
 from chaos.record.ledger import DrillData, delete_leftovers
 from chaos.record.logs import Events, save_logs
 from chaos.record.probe import ProbePlan
-from chaos.record.rates import RATES, Rates, choose_rates
+from chaos.record.rates import Rates, choose_rates
 from chaos.record.recorder import RecorderProcess, start_recorder
 from chaos.record.scenario import SCENARIO
 from chaos.record.services import (

@@ -13,7 +13,6 @@ from environments.site import ExistingSite
 from nightly import delivery
 from nightly.jobs import CiJobs
 from nightly.memory import Message, NightError, open_memory
-from nightly.metrics import RULES
 from nightly.night import Night
 from nightly.problems import describe_problems
 from nightly.runs import Commands
@@ -88,11 +87,6 @@ def send(env: str) -> None:
     with open_memory(environment) as memory:
         errors = delivery.deliver(memory, environment.nightly.notify)
     _exit(errors)
-
-
-def rules() -> None:
-    """Print alerting rules for Prometheus."""
-    typer.echo(RULES.read_text(), nl=False)
 
 
 def _load(env: str) -> Environment | ExistingSite:

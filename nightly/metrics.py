@@ -9,8 +9,6 @@ from certificate.record import Record
 from common.verdict import Verdict
 from nightly.memory import Memory
 
-RULES = Path(__file__).with_name("alerts.yml")
-
 
 def collect(name: str, memory: Memory, record: Record | None, began: datetime, ended: datetime) -> CollectorRegistry:
     """The metrics of the environment `name`. Without a certificate, those of promises and usage are left out."""

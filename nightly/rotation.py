@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
+from certificate.features import list_scenarios
 from certificate.history.archive import Archive
-from certificate.promises import list_scenarios
 from certificate.record import EarlierResult, Record
 from certificate.verdict import DURABILITY
 from chaos.drills import DRILLS, Drill

@@ -75,3 +75,5 @@ def get_service_order(service: str) -> tuple[int, str]:
 
 
 VERDICT = "verdict.json"  # the result of a drill, in the folder of its record
+
+DRAIN, RESTART = "drain", "planned restart"  # the steps of an upgrade, as faults in its record

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from certificate.features import Scenario
 from certificate.output.evidence import make_private
 from certificate.output.page import RESULTS
-from certificate.promises import Scenario
 from certificate.pytest_plugin import OWN_SCENARIO, PLUGIN, SITE, SITE_SCENARIOS, is_site_check
 from certificate.verdict import CORE, DRILL, classify_error, select_deciding_finding
 from chaos.drills import Drill

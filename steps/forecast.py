@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from certificate.features import applies_to, get_tags, list_scenarios
 from certificate.limits import mark_unbuilt
-from certificate.promises import Promise, applies_to, get_tags, list_scenarios, read
+from certificate.promises import Promise, read
 from certificate.verdict import CORE, DRILL, NOT_SELECTED, evaluate
 from chaos.drills import DRILLS
 from chaos.planning import DrillGap, forecast_gaps

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from certificate.features import Scenario
 from certificate.output.terminal import wrap
-from certificate.promises import Scenario
 from certificate.pytest_plugin import OWN_SCENARIO, OWN_SCENARIOS
 from certificate.verdict import DRILL, OWN_DRILL
 from chaos.own.drills import OwnDrill, load_own_drills

@@ -1,12 +1,9 @@
 """The figures that are compared between runs; smaller is better for all of them."""
 
 import json
-import statistics
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
-
-import requests
 
 from certificate.record import ScenarioRecord
 from common.verdict import Verdict
@@ -14,8 +11,6 @@ from results.impact import Impact
 from results.names import VERDICT
 
 FRONT_PAGE = "front page at the virtual address, median, ms"
-FRONT_PAGES = 20  # requests, of which the median counts
-VISIT_TIMEOUT_S = 10
 RESTORE_FILE = "restore.json"  # evidence of the scenario that restores a backup
 RECOVERY_POINT = "age of the restored backup (RPO), s"
 RECOVERY_TIME = "site restored on a new machine (RTO), s"
@@ -67,19 +62,3 @@ def collect_drill_figures(verdict: Mapping[str, Any]) -> Iterator[tuple[str, flo
             yield f"{drill}: {name} away, s", max(lengths, default=0.0)
     if verdict["redundant_s"] is not None:
         yield f"{drill}: whole again, s", verdict["redundant_s"]
-
-
-def measure_front_page(url: str, headers: Mapping[str, str] | None = None) -> dict[str, float]:
-    """The median time of a page without other load, in milliseconds; empty if a request fails."""
-    took_ms = []
-    for _ in range(FRONT_PAGES):
-        with requests.Session() as session:  # a new connection for each request: a kept one may be closing
-            session.trust_env = False
-            try:
-                reply = session.get(url, headers=headers, timeout=VISIT_TIMEOUT_S)
-            except requests.RequestException:
-                return {}
-        if not reply.ok:
-            return {}
-        took_ms.append(reply.elapsed.total_seconds() * 1000)
-    return {FRONT_PAGE: statistics.median(took_ms)}

@@ -51,3 +51,6 @@ def _flatten(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, 
             yield from _flatten({str(row.get("name")): row for row in value}, f"{prefix}{key}.")
         else:
             yield f"{prefix}{key}", json.dumps(value, ensure_ascii=False, default=str)
+
+
+UNKNOWN = "unknown"  # the start of a version that could not be read

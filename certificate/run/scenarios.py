@@ -11,9 +11,10 @@ from pytest_bdd.parser import ScenarioTemplate
 from pytest_bdd.scenario import scenario_wrapper_template_registry
 
 from certificate.attribution import list_broken_promises
+from certificate.features import Scenario, applies_to, get_tags, list_scenarios
 from certificate.output.evidence import Evidence
 from certificate.output.page import RESULTS
-from certificate.promises import Scenario, applies_to, get_tags, list_scenarios, read
+from certificate.promises import read
 from certificate.record import ScenarioRecord
 from certificate.verdict import DRILL, NOT_REACHED, OWN_DRILL, classify_error, select_deciding_finding
 from common.verdict import Finding, Gap, NotTested, Verdict

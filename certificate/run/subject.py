@@ -10,6 +10,7 @@ from certificate.limits import Limit
 from certificate.outlook import Outlook
 from certificate.promises import Promise, read
 from certificate.record import MachineRecord, PromiseRecord, ScenarioRecord
+from certificate.run import front_page
 from clients.proxmox import HypervisorError, locate_machines
 from common.verdict import Verdict
 from environments.model import Environment
@@ -89,8 +90,8 @@ class BuiltSubject(Subject):
         environment = self._target.environment
         url = f"http://{environment.service_address}/"
         if environment.page_cache:
-            return figures.measure_front_page(url, {"Host": str(environment.wordpress.vip)})
-        return figures.measure_front_page(url)
+            return front_page.measure_front_page(url, {"Host": str(environment.wordpress.vip)})
+        return front_page.measure_front_page(url)
 
     def _read_promises(self) -> Sequence[Promise]:
         return limits.mark_unbuilt(read(self._file), self._target.environment)

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from chaos.record.history import FaultEvent, History, Phase
-from provisioning.actions.rolling import DRAIN
+from results.names import DRAIN
 
 MAINTENANCE_DRILLS = ("update", "upgrade")  # their faults are the steps of a build, on the machines that need them
 PREPARATION = "preparation"  # what such a build does before a step: it installs packages, or makes a backup

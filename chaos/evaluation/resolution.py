@@ -1,7 +1,6 @@
 """The rates of a drill's probes in its record, and the resolution that follows from them."""
 
-from chaos.record.history import History, ProbeResult, RateChange, StateChange
-from chaos.record.rates import RATES
+from chaos.record.history import RATES, History, ProbeResult, RateChange, StateChange
 
 
 def measure_resolution_s(history: History) -> dict[str, float]:

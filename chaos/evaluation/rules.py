@@ -14,7 +14,7 @@ from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.loss import RoundLoss, get_heal_s, measure_round
 from chaos.evaluation.outages import Outage
 from chaos.record.history import ProbeResult, TimeLimit
-from provisioning.actions.rolling import RESTART
+from results.names import RESTART
 from results.services import READERS
 from results.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S, SHARE_DEVIATIONS, STORED_PAGE_MAX_S
 

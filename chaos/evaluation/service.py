@@ -26,8 +26,7 @@ from chaos.evaluation.rules import ServiceRound, list_broken_rules
 from chaos.record.history import NOT_MOUNTED, History, ProbeResult, TimeLimit
 from chaos.record.scenario import read_scenario
 from common.verdict import Finding, Verdict
-from provisioning.actions.rolling import DRAIN
-from results.names import name_service
+from results.names import DRAIN, name_service
 from results.services import READERS
 from results.timers import NO_OUTAGE
 from results.tolerances import RESPONSE_MAX_S, STEADY_S

@@ -393,3 +393,6 @@ def parse(content: bytes) -> Iterator[Event]:
             raise HistoryError(f"line {number} is not an event: {error.errors()[0]['msg']}") from error
     with suppress(ValidationError):
         yield LINE.validate_json(cut_off)
+
+
+RATES = "rates"  # subject of the reason for a drill's rates

@@ -11,7 +11,6 @@ from common.errors import ActionFailed
 from environments.roles import Role
 from provisioning.session import Session
 
-RATES = "rates"  # subject of the reason for a drill's rates
 # For slower editors: two writes still fit into the steady phase.
 COARSE_INTERVAL_S = 2.5
 # In WooCommerce, a page takes about five times the CPU time of a plain one, and an order takes that of six such pages.

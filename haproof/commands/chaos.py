@@ -20,17 +20,17 @@ Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Also show all ou
 @app.command(name="list")
 def list_drills(as_json: Json = False, env: Env = DEFAULT_ENV) -> None:
     """List all drills, with those of your feature files."""
-    from chaos import commands
+    from chaos import listing
 
-    commands.list_drills(env, as_json=as_json)
+    listing.list_drills(env, as_json=as_json)
 
 
 @app.command(name="steps")
 def list_steps() -> None:
     """List the steps for your own feature files."""
-    from chaos import commands
+    from chaos.own.sentences import format_sentences
 
-    commands.list_steps()
+    typer.echo(format_sentences(), nl=False)
 
 
 @app.command(name="faults")
@@ -129,6 +129,6 @@ def judge_folder(
     folder: Annotated[Path, typer.Argument(help="Folder of a drill's record.")], verbose: Verbose = False
 ) -> None:
     """Evaluate a saved record again; needs no target."""
-    from chaos import commands
+    from chaos.evaluation import command
 
-    commands.judge_folder(folder, verbose=verbose)
+    command.judge_folder(folder, verbose=verbose)

@@ -72,6 +72,6 @@ def send(env: Env = DEFAULT_ENV) -> None:
 @app.command()
 def rules() -> None:
     """Print alerting rules for Prometheus."""
-    from nightly import commands
+    from nightly import RULES
 
-    commands.rules()
+    typer.echo(RULES.read_text(), nl=False)

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from certificate.history.noise import Noise, get_noise
+from certificate.history.setup import UNKNOWN
 from certificate.history.trend import DOUBTS, Result, Series, compare_series
-from certificate.versions import UNKNOWN
 from haproof.compare.runs import FAILED, FAILS_BY_DESIGN, OUTAGE, Figure, Run
 
 RARE_REQUESTS = 10  # in a run; with fewer, chance can leave a kind of request out of another run

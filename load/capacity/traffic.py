@@ -1,11 +1,14 @@
 """The three kinds of traffic whose capacity differs if a site has a page cache."""
 
 from enum import StrEnum
+from typing import TYPE_CHECKING
 
 from environments.model import Visit
 from load.capacity.search import RATE_MAX
-from load.plan import Plan
 from load.results.objective import LoadSummary
+
+if TYPE_CHECKING:  # a plan needs the HTTP client, which reports and comparisons do not
+    from load.plan import Plan
 
 STORED_SHARE_MIN = 0.9  # of the successful requests for stored pages; those that fill a cache are none
 STORED_START_FACTOR = 64  # six doublings that no cache fails
@@ -18,7 +21,7 @@ class Traffic(StrEnum):
     WORDPRESS = "WordPress itself"
     STORED = "stored pages"
 
-    def adapt(self, plan: Plan) -> Plan:
+    def adapt(self, plan: "Plan") -> "Plan":
         """The plan for this traffic, from that of the owner's mix."""
         if self is Traffic.STORED:
             # With a new connection for each, one address would run out of ports at 500 requests per second.

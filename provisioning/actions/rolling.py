@@ -18,8 +18,8 @@ from provisioning.actions.drain import can_spare, drain, uncordon_all
 from provisioning.actions.machines import BOOT_TIMEOUT_S
 from provisioning.actions.site import replace_stale_pods
 from provisioning.target.survey import MAINTENANCE_LOCK, Survey
+from results.names import DRAIN, RESTART
 
-DRAIN, RESTART = "drain", "planned restart"
 LOG = "/var/log/haproof-maintenance.log"
 COMMAND_TIMEOUT_S = 1800
 NODE_TIMEOUT_S = 300

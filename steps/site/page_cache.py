@@ -15,8 +15,8 @@ import pytest
 import requests
 from pytest_bdd import given, parsers, then, when
 
+from certificate.features import applies_to, needs_nas, needs_page_cache
 from certificate.outlook import Outlook
-from certificate.promises import applies_to, needs_nas, needs_page_cache
 from certificate.pytest_plugin import get_template
 from chaos.drills import DRILLS
 from chaos.record.browser import CONSENT_COOKIE

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from certificate.promises import Scenario, list_scenarios
+from certificate.features import Scenario, list_scenarios
 from certificate.record import with_verdicts
 from certificate.run.scenarios import ScenarioResults, ScenarioRun
 from certificate.run.subject import Subject

@@ -102,13 +102,13 @@ def write_drill_files(forms, evidence_folder, request):
     (folder / "timeline.png").write_bytes(b"\\x89PNG\\xff" + forms.encode() + b"\\xff\\x00")
 """
 CONFTEST = """
-import certificate.history.figures
+import certificate.run.front_page
 import certificate.versions
 from clients.proxmox import ProxmoxClient
 
 # There is no target to query.
 ProxmoxClient.vms = lambda client: {}
-certificate.history.figures.measure_front_page = lambda url: {}
+certificate.run.front_page.measure_front_page = lambda url: {}
 certificate.versions.read_component_versions = lambda session: {}
 
 def pytest_addoption(parser):

@@ -19,12 +19,13 @@ from typer.testing import CliRunner
 
 from certificate import versions
 from certificate.history.archive import Archive
-from certificate.history.figures import FRONT_PAGE, collect_drill_figures, collect_scenario_figures, measure_front_page
+from certificate.history.figures import FRONT_PAGE, collect_drill_figures, collect_scenario_figures
 from certificate.history.trend import compare_figures, effect
 from certificate.output.attestation import FILE, PUBLIC_KEY, NotSigned, ensure_own_key, sign, verify
 from certificate.output.evidence import Evidence, write_reports
 from certificate.promises import Promise
 from certificate.record import PromiseRecord, Record, ScenarioRecord, Software
+from certificate.run.front_page import measure_front_page
 from certificate.verdict import NOT_SELECTED, EvaluatedPromise, Outcome, decide_outcome, summarize_promises
 from clients.ssh import CommandResult
 from common.errors import ActionFailed
@@ -625,7 +626,7 @@ class Project:
 def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr("certificate.versions.read_component_versions", lambda _: {})
     monkeypatch.setattr("clients.proxmox.ProxmoxClient.vms", lambda _: {})
-    monkeypatch.setattr("certificate.history.figures.measure_front_page", lambda _: {FRONT_PAGE: 54.0})
+    monkeypatch.setattr("certificate.run.front_page.measure_front_page", lambda _: {FRONT_PAGE: 54.0})
     monkeypatch.setenv("XDG_STATE_HOME", str(pytester.path / "state"))
     monkeypatch.setenv("XDG_DATA_HOME", str(pytester.path / "data"))
     return Project(pytester)

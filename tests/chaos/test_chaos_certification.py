@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from certificate.promises import get_tags
+from certificate.features import get_tags
 from certificate.verdict import CORE, Outcome
 from chaos.drills import DRILLS
 from chaos.evaluation.visitors import measure_impact

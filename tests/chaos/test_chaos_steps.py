@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pytest_bdd.steps import step_function_context_registry
 
-from certificate.promises import get_tags, list_scenarios
+from certificate.features import get_tags, list_scenarios
 from chaos.drills import DRILLS, Drill
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.injected import InjectedFault

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from certificate.promises import list_scenarios
+from certificate.features import list_scenarios
 from certificate.record import ScenarioRecord
 from certificate.verdict import DRILL, OWN_DRILL, Outcome
 from chaos.budgets import BudgetContext

@@ -37,7 +37,7 @@ WORK = {
     "check": ("haproof.scenarios.run_scenarios", 3),
     "plan": ("haproof.build.Build", 1),
     "chaos heal": ("chaos.commands.heal", 1),
-    "chaos judge a": ("chaos.commands.judge_folder", 2),
+    "chaos judge a": ("chaos.evaluation.command.judge_folder", 2),
     "chaos run a": ("chaos.commands.run", 3),
     "certificate verify a": ("certificate.commands.verify", 2),
     "night run": ("nightly.commands.run", 2),

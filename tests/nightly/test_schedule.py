@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from certificate.record import Notice
 from common.verdict import Finding, Verdict
 from haproof.commands.night import app
-from nightly.metrics import RULES
+from nightly import RULES
 
 needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="needs promtool")
 

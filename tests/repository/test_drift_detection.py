@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from certificate.promises import list_scenarios
+from certificate.features import list_scenarios
 from clients import cloudflare as account
 from clients.local_state import State
 from environments.load import find_environment, load_environment

@@ -15,7 +15,8 @@ from pytest_bdd.parser import ScenarioTemplate
 from pytest_bdd.parsers import parse, string
 from pytest_bdd.steps import StepFunctionContext, step_function_context_registry
 
-from certificate.promises import get_tags, list_scenarios, read
+from certificate.features import get_tags, list_scenarios
+from certificate.promises import read
 from tests.sabotage.features import FEATURES, LAYERS
 from tests.support import house_rules
 from tests.support.house_rules import Rule

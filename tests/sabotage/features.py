@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from certificate.promises import get_tags, list_scenarios, needs_nas, needs_page_cache
+from certificate.features import get_tags, list_scenarios, needs_nas, needs_page_cache
 
 ROOT = Path(__file__).parent.parent.parent
 FEATURES = ROOT / "features"

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from certificate.promises import list_scenarios
+from certificate.features import list_scenarios
 from common.verdict import Finding, Verdict
 from tests.sabotage.catalogue import ALL_MUTATIONS
 from tests.sabotage.features import FEATURES, LAYERS, SCENARIOS, WITH_CACHE, WITH_NAS

@@ -9,7 +9,7 @@ import jwt
 import pytest
 import requests
 
-from certificate.promises import list_scenarios
+from certificate.features import list_scenarios
 from clients.access import PIN_LIFE_S, LoginError
 from clients.cloudflare import Account
 from clients.local_state import State

@@ -13,7 +13,8 @@ import pytest
 from kubernetes.client.exceptions import ApiException
 
 from certificate import limits
-from certificate.promises import Promise, list_scenarios, needs_nas, needs_page_cache
+from certificate.features import list_scenarios, needs_nas, needs_page_cache
+from certificate.promises import Promise
 from certificate.run.scenarios import ScenarioResults
 from certificate.verdict import NOT_SELECTED, classify_error, evaluate, select_deciding_finding
 from chaos.drills import DRILLS

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from certificate.promises import get_tags, list_scenarios, needs_nas, needs_page_cache
+from certificate.features import get_tags, list_scenarios, needs_nas, needs_page_cache
 from common.verdict import NotTested
 from environments.edge_gaps import forecast_edge_gaps
 from environments.load import find_environment, load_environment, merge_settings

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from certificate.promises import get_tags, list_scenarios
+from certificate.features import get_tags, list_scenarios
 from chaos.record.ledger import delete_leftovers
 from chaos.record.workload import PostWriter
 from clients.wordpress import Post, WordPressClient

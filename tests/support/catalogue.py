@@ -4,7 +4,8 @@ import tomllib
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from certificate.promises import EXISTING_SITE, get_tags, list_scenarios
+from certificate.features import get_tags, list_scenarios
+from certificate.promises import EXISTING_SITE
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.kinds import KINDS
 from chaos.faults.selection import CANDIDATES, GROUPS

@@ -6,8 +6,9 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from certificate.features import get_tags, list_scenarios
 from certificate.limits import find_design_limits, mark_unbuilt
-from certificate.promises import get_tags, list_scenarios, read
+from certificate.promises import read
 from certificate.record import EarlierResult, MachineRecord, PromiseRecord, Record, ScenarioRecord, Software
 from certificate.verdict import Outcome
 from certificate.worst_loss import describe_lost_writes, describe_worst_loss

@@ -10,8 +10,9 @@ from unittest import mock
 
 from pytest_bdd.steps import step_function_context_registry
 
+from certificate.features import get_tags, list_scenarios, needs_nas
 from certificate.limits import find_design_limits, mark_unbuilt
-from certificate.promises import get_tags, list_scenarios, needs_nas, read
+from certificate.promises import read
 from certificate.record import PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import NOT_SELECTED, classify_error
 from chaos.budgets import BudgetContext

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from certificate import versions
-from certificate.history import figures
+from certificate.run import front_page
 from chaos import monitor, runner
 from chaos.record.history import EventWriter, ProbeResult, StateChange, StoredItem, WriteResult
 from clients.local_state import State
@@ -154,7 +154,7 @@ def refuse_network(event, _):
 def install():
     sys.addaudithook(refuse_network)
     session.open_session = site_session.open_session = open_session
-    versions.read_component_versions = figures.measure_front_page = Mock(return_value={})
+    versions.read_component_versions = front_page.measure_front_page = Mock(return_value={})
     monitor.build_commands, runner.save_logs = Mock(return_value={}), Mock()
     runner.create_private_route = Mock()
     runner.spread_replicas = Mock(return_value="")

@@ -10,7 +10,7 @@ from typing import Any
 
 from pytest_bdd.parser import ScenarioTemplate
 
-from certificate.promises import get_tags
+from certificate.features import get_tags
 
 Rule = Callable[[ast.Module], Iterator[str]]
 Function = ast.FunctionDef | ast.AsyncFunctionDef
