@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from unittest.mock import Mock
 
 import pytest
 from pydantic import ValidationError
@@ -10,6 +11,7 @@ from clients.ssh import CommandResult
 from common.errors import ActionFailed
 from environments.roles import Role
 from environments.sections.storage import CHECKPOINT_INTERVAL_MIN_MS
+from provisioning.durability import probe
 from provisioning.durability.probe import explain_result
 from provisioning.nodes.texts import ndb_config
 from provisioning.php import SOURCES, create_settings
@@ -105,3 +107,13 @@ def test_wait_outlasts_the_loss_of_a_data_node(environment, heartbeat_ms: int, l
 def test_probe_without_a_result_is_unknown() -> None:
     with pytest.raises(ActionFailed, match="unknown"):
         explain_result(CommandResult(0, "Error establishing a database connection", ""))
+
+
+def test_probe_of_the_wait_runs_as_the_sites_user(monkeypatch):
+    """On a NAS that squashes root, root cannot read wp-config.php."""
+    pod, execute = Mock(), Mock(return_value=CommandResult(0, "haproof checkpoints: 2", ""))
+    pod.metadata.deletion_timestamp, pod.status.container_statuses = None, [Mock(ready=True)]
+    monkeypatch.setattr(probe, "site_pods", lambda _: [pod])
+    monkeypatch.setattr(probe, "execute", execute)
+    assert probe.list_wait_problems(Mock()) == []
+    assert execute.call_args.args[3][:2] == ["setpriv", "--reuid=33"]
