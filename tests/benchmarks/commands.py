@@ -31,7 +31,11 @@ COMMANDS = (
 
 def measure_cpu_s(checkout: Path, command: str, folder: Path) -> float:
     """With compiled modules, as an installation has them."""
-    variables = {"PYTHONPATH": str(checkout), "PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": f"{folder}/bytecode"}
+    variables = {
+        "PYTHONPATH": str(checkout),
+        "PYTHONDONTWRITEBYTECODE": "",
+        "PYTHONPYCACHEPREFIX": f"{folder}/bytecode",
+    }
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     argv = [sys.executable, "-m", "haproof", *command.split()]
     done = subprocess.run(argv, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False)

@@ -62,6 +62,15 @@ def test_wheel_has_one_package_with_all_files(prefix):
     assert [name for name in needed if not (packages / "haproof/tree" / name).is_file()] == []
 
 
+@pytest.mark.parametrize(
+    "command", ["chaos list", "chaos judge a", "compare a b", "certificate verify a", "night rules"]
+)
+def test_command_without_a_target_imports_no_client(haproof, command):
+    imports = haproof(*command.split(), PYTHONPROFILEIMPORTTIME="1").stderr
+    assert " typer\n" in imports
+    assert [name for name in ("kubernetes", "cloudflare", "requests", "_pytest") if f" {name}\n" in imports] == []
+
+
 def test_help_does_not_import_the_code_of_commands(haproof):
     result = haproof("build", "--help", PYTHONPROFILEIMPORTTIME="1")
     assert "--give-up" in result.stdout
