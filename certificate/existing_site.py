@@ -1,4 +1,4 @@
-"""What the certificate of a site that haproof did not build has instead of the parts of haproof's own design."""
+"""What the certificate of an existing site has instead of the parts of haproof's own design."""
 
 import tomllib
 from collections.abc import Mapping
@@ -38,7 +38,7 @@ def read_site_promises(path: Path, facts: SiteFacts) -> tuple[Promise, ...]:
 
 
 def find_site_limits(facts: SiteFacts) -> Mapping[str, Limit]:
-    """As `certificate.limits.find_design_limits`. What visitors would notice is never excused by the design."""
+    """Like `certificate.limits.find_design_limits`. The design never excuses a failure that visitors would notice."""
     reason = explain_weak_control_plane(facts)
     return {"P1": Limit(reason, "api/read")} if reason else {}
 
@@ -70,13 +70,13 @@ def describe_site(session: SiteSession, promises: Path) -> dict[str, Any]:
 
 
 def _list_parts(facts: SiteFacts) -> dict[str, str]:
-    """The parts and what was not examined, as the terminal has them."""
+    """The parts and what was not examined, as in the terminal output."""
     parts = [*describe_parts(facts), *(("not examined", text) for text in list_unexamined(facts))]
     return {kind: "; ".join(text for name, text in parts if name == kind) for kind, _ in parts}
 
 
 def _read_states(session: SiteSession) -> dict[str, str]:
-    """By the hypervisor; without a VM, a node that is Ready runs, and so does another machine that responds."""
+    """Each machine's state from the hypervisor. Without a VM, a Ready node or a responding non-node is `running`."""
     machines = session.facts.machines
     running = [m.name for m in machines if m.role == OTHER and is_responding(str(session.site.address(m)), m.port)]
     with suppress(ClusterUnreadable):

@@ -1,4 +1,4 @@
-"""`status` of a site that haproof did not build."""
+"""`status` of an existing site."""
 
 import shlex
 import time
@@ -69,7 +69,7 @@ def _name_faults(marks: Sequence[Mark]) -> str:
 
 
 def format_status(answer: Conclusion, states: Mapping[str, str]) -> str:
-    """For a terminal."""
+    """The conclusion, its commands and the state of each part, as text for a terminal."""
     commands = [f"\n    {command}" for command in answer.commands]
     parts = [wrap(f"{name:<11}{state}", "", " " * 11) for name, state in states.items()]
     return "\n".join([wrap(answer.sentence, ""), *commands, "", *parts, ""])

@@ -69,9 +69,9 @@ from results.services import OWNERS
 from results.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
 
 Items = Sequence[Mapping[str, Any]]  # objects of the Kubernetes API, as JSON
-FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for them at its start; later checks use all rounds
-BOOT_S = 120  # a machine with a large disk to check may need so long until it responds
-VISITS = ("site", "public host")  # parts whose time limit is the patience of visitors, not that of haproof
+FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for these rounds at its start; later checks use all rounds
+BOOT_S = 120  # a machine with a large disk to check may need this long to respond
+VISITS = ("site", "public host")  # parts whose time limit is the timeout of visitors, not a timeout of haproof
 CACHES, METALLB = "page caches", "MetalLB"  # the parts that only a target with a page cache has
 NAS = "NAS"  # the part that only a target with nfs.server has
 CLOCK_TOLERANCE_S = 10.0  # tolerated difference between the clocks of a node, the hypervisor and this computer
@@ -79,7 +79,7 @@ NDB_TIMERS = (
     "SELECT DISTINCT param_name, config_value FROM ndbinfo.config_params JOIN ndbinfo.config_values"
     " ON config_param = param_number WHERE param_name IN ('HeartbeatIntervalDbDb', 'ArbitrationTimeout')"
 )
-# In seconds: the kernel's server reports it, NFS-Ganesha has it in its configuration.
+# In seconds: the kernel's server reports the grace period, NFS-Ganesha has it in its configuration.
 NFS_GRACE = (
     "cat /proc/fs/nfsd/nfsv4gracetime 2>/dev/null ||"
     r" sed -n 's/^ *Grace_Period *= *\([0-9]*\) *;.*/\1/p' /etc/ganesha/ganesha.conf"
@@ -91,7 +91,7 @@ class UnreadableResponse(Exception):
 
 
 class HealthUnknown(NotYet):
-    """No part has reported a problem, but haproof stopped waiting for some."""
+    """No part has reported a problem, but haproof stopped waiting for some parts."""
 
 
 # Errors that a check may get from a target that is partly down.
@@ -111,7 +111,7 @@ MALFORMED_ERRORS = (LookupError, TypeError, ValueError)
 
 @contextmanager
 def convert_read_errors() -> Iterator[None]:
-    """Turn the errors of an incomplete response into one; raises UnreadableResponse."""
+    """Raise UnreadableResponse in place of the errors that an incomplete response causes."""
     try:
         yield
     except MALFORMED_ERRORS as error:
@@ -173,7 +173,7 @@ def list_parts(environment: Environment) -> tuple[str, ...]:
 
 
 def list_moving_addresses(environment: Environment) -> Mapping[Role, IPv4Address]:
-    """The addresses that keepalived moves between the machines of a role; with a page cache, the site's is one."""
+    """The addresses that keepalived moves between the machines of a role; with a page cache, also the site's VIP."""
     return {
         **environment.virtual_addresses,
         **({Role.TUNNEL: environment.wordpress.vip} if environment.page_cache else {}),
@@ -182,7 +182,7 @@ def list_moving_addresses(environment: Environment) -> Mapping[Role, IPv4Address
 
 @dataclass(frozen=True)
 class StateReader(ABC):
-    """What drills ask of any target."""
+    """The interface through which drills read the state of any target."""
 
     session: AnySession
     listing: "Future[Mapping[int, Vm]] | None" = field(default=None, repr=False, compare=False)
@@ -201,7 +201,7 @@ class StateReader(ABC):
 
     @abstractmethod
     def check_healthy(self) -> bool:
-        """True, for `poll`; or raises NotYet."""
+        """Return True, for `poll`, if the target is healthy; otherwise raises NotYet."""
 
     @abstractmethod
     def announcer_and_leader(self) -> Mapping[str, str]:
@@ -209,21 +209,21 @@ class StateReader(ABC):
 
     @abstractmethod
     def list_machines_down(self) -> list[str]:
-        """Their names."""
+        """The names of the machines that are down."""
 
     @abstractmethod
     def _site(self) -> str:
         """The state of the front page."""
 
     def with_one_listing(self) -> Self:
-        """The same target for one look at it: its VMs are listed now, and never again. A listing asks every host."""
+        """A copy for a single check, which lists the VMs now and never again. A listing queries every host."""
         return replace(self, listing=background.start(self._vms))
 
     def power(self) -> Mapping[str, str]:
         """The state of every machine by name, as the hypervisor lists it, such as `running`, `stopped` or `paused`.
 
-        A machine without a VM is `missing`, one on a host that is down is `offline`, and one that runs for less
-        than BOOT_S is `starting`. Raises HypervisorError.
+        A machine without a VM is `missing`, a machine on a host that is down is `offline`, and a machine with an
+        uptime of less than BOOT_S is `starting`. Raises HypervisorError.
         """
         vms = self._vms()
         states = {
@@ -264,12 +264,12 @@ class TargetState(StateReader):
 
     @cached_property
     def cluster(self) -> Cluster:
-        """A client of its Kubernetes API, which connects only once."""
+        """A client of the target's Kubernetes API, which connects only once."""
         return self.session.cluster
 
     @cached_property
     def ndb(self) -> NdbCluster:
-        """Its database cluster; the node ids of its members are read once."""
+        """The target's database cluster; the node ids of its members are read once."""
         return NdbCluster(self.session.environment, replace(self.session.shell, carries_secrets=False))
 
     @cached_property
@@ -311,7 +311,7 @@ class TargetState(StateReader):
     def timers(self) -> Timers:
         """The timers that the target runs with; raises UNREACHABLE_ERRORS.
 
-        Each is read from the part that uses it. Timers that no part reports have their defaults.
+        Each timer is read from the part that uses it. Timers that no part reports have their defaults.
         """
         environment, core = self.session.environment, self.cluster.core
         node, (file_server,) = environment.with_role(Role.CONTROL_PLANE)[0], environment.with_role(Role.NFS)
@@ -349,12 +349,12 @@ class TargetState(StateReader):
     def states(self, timeout_s: float | None = None) -> Mapping[str, str]:
         """The state of each part of the target by its name, in a few words; HEALTHY_STATE if nothing is wrong.
 
-        Every part has its own time limit, of a minute or more; `timeout_s` is one for all of them together.
+        Every part has its own time limit, of a minute or more; `timeout_s` limits all parts together.
         """
         return self._run_checks(self.create_checks(), timeout_s)
 
     def create_checks(self) -> Mapping[str, Callable[[], str]]:
-        """The check of each part by its name, for `run_check`. What several of them need is read now, and once."""
+        """The check of each part by its name, for `run_check`. Data that checks share is read now, and once."""
         vms = background.start(self._vms)
         cluster = background.start(lambda: self.cluster.core)
         slices = background.start(lambda: cluster.result() and self._list_slices())
@@ -448,7 +448,7 @@ class TargetState(StateReader):
     def _restarts(self, vms: Mapping[int, Vm], pods: Sequence[Mapping[str, Any]]) -> str:
         """The Pods that were not started again after their machine lost its power; HEALTHY_STATE if there are none.
 
-        The API reports them as they were until kubelet updates them: a node that was down for less than its grace
+        The API reports the Pods' old state until kubelet updates it: a node that was down for less than its grace
         period has been Ready all the time.
         """
         now_s = time.time()
@@ -464,7 +464,7 @@ class TargetState(StateReader):
         return list_items(self.cluster.discovery.list_endpoint_slice_for_all_namespaces)
 
     def _list_pods(self, core: Any, vms: "Future[Mapping[int, Vm]]", slices: "Future[Items]") -> Items:
-        """The largest response of a drill: it is used again until a boot or an endpoint contradicts it."""
+        """The Pod list, a drill's largest response, is cached until a boot or an endpoint contradicts it."""
         if pods := list(self._pods):
             with suppress(*UNREACHABLE_ERRORS):
                 if self._restarts(vms.result(), pods) == self._endpoints(slices.result(), pods) == HEALTHY_STATE:
@@ -513,7 +513,7 @@ class TargetState(StateReader):
         return self._owners_of(environment.service_address, environment.cluster_machines, rounds)
 
     def _owners_of(self, address: IPv4Address, machines: Sequence[Machine], rounds: int) -> list[str]:
-        """The names of those of `machines` that reply to ARP requests for `address`."""
+        """The names of the `machines` that reply to ARP requests for `address`."""
         answering = find_owners(address, self.session.shell, machines, rounds)
         if not answering <= self._cards.keys():
             for machine in machines:
@@ -522,7 +522,7 @@ class TargetState(StateReader):
         return sorted(self._cards[mac].name for mac in answering if self._cards.get(mac) in machines)
 
     def _etcd_leader(self) -> str:
-        """As the etcd member on the first control-plane node reports it."""
+        """The leader's name, according to the etcd member on the first control-plane node."""
         etcdctl = partial(read_etcd, self.cluster.core, self.session.environment.first_control_plane.name)
         leader = etcdctl("endpoint", "status")[0]["Status"].get("leader")
         if leader and leader not in self._etcd_members:
@@ -536,7 +536,7 @@ def is_late(state: str) -> bool:
 
 
 def require_healthy(states: Mapping[str, str]) -> None:
-    """Raise NotYet with the parts that are not healthy; HealthUnknown if all of them are late, and none is a visit."""
+    """Raise NotYet with the unhealthy parts; HealthUnknown if all these parts timed out and none is in VISITS."""
     if unhealthy := {name: state for name, state in states.items() if state != HEALTHY_STATE}:
         is_unknown = all(is_late(state) and name not in VISITS for name, state in unhealthy.items())
         found = "; ".join(f"{name}: {state}" for name, state in unhealthy.items())

@@ -1,4 +1,4 @@
-"""Follows the members of the database cluster for a drill, which asks every few seconds."""
+"""Follows the members of the database cluster for a drill, which polls every few seconds."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -15,7 +15,7 @@ NEIGHBOURS_SQL = "SELECT left_node FROM ndbinfo.membership"
 
 
 class MemberWatch:
-    """Repeats `NdbCluster.show` only after a change. Its SSH login takes CPU time that the target may need."""
+    """Repeats `NdbCluster.show` only after a change. Each SSH login takes CPU time that the target may need."""
 
     def __init__(self, ndb: NdbCluster) -> None:
         self._ndb = ndb
@@ -24,7 +24,7 @@ class MemberWatch:
     def read(self) -> Mapping[int, MemberState]:
         """The members' states by node id; raises ActionFailed.
 
-        The first call only logs in: a single check needs no lasting sessions.
+        The first call only logs in: a single check needs no persistent sessions.
         """
         known = self._known
         seen = self._look() if known else []
@@ -53,8 +53,8 @@ class MemberWatch:
 class ReturnWatch:
     """Counts a data node that was absent as joined only when the other data nodes have accepted it.
 
-    A node that was excluded while it hung does not know that yet. It connects to the management server again, which
-    reports it as started for some seconds, until the node shuts down.
+    A node that was excluded while it hung does not know that yet. The node reconnects to the management server, which
+    reports the node as started for some seconds, until the node shuts down.
     """
 
     def __init__(self, ndb: NdbCluster) -> None:
@@ -62,7 +62,7 @@ class ReturnWatch:
         self._absent: set[int] = set()
 
     def correct(self, members: Mapping[int, MemberState]) -> Mapping[int, MemberState]:
-        """Return `members` with such nodes as starting; raises ActionFailed. Logs in only while a node returns."""
+        """Return `members` with unaccepted nodes as starting; raises ActionFailed. Logs in only during a rejoin."""
         ids = {self._ndb.node_id(machine, members) for machine in self._ndb.data}
         missing = {id_ for id_ in ids if not has_joined(members, id_)}
         self._absent |= missing

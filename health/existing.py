@@ -1,4 +1,4 @@
-"""Reads the state of a site that haproof did not build."""
+"""Reads the state of an existing site."""
 
 import time
 from collections import Counter
@@ -22,25 +22,25 @@ from health.part_state import HEALTHY_STATE, PartState
 from health.roles import RoleSnapshot
 from results.timers import Timers
 
-ATTEMPTS = 3  # to reach a machine before it counts as down
+ATTEMPTS = 3  # to reach a machine before the machine counts as down
 
 
 @dataclass(frozen=True)
 class SiteState(StateReader):
-    """The parts that any site has."""
+    """Reads the state of the parts that every existing site has."""
 
     session: SiteSession
     _began_s: float = field(default_factory=time.time, kw_only=True)
     _answering: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)
-    _denied: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)  # parts without a right
+    _denied: set[str] = field(default_factory=set, kw_only=True, repr=False, compare=False)  # parts that cannot be read
 
     @cached_property
     def reader(self) -> ClusterReader:
-        """Connects only once."""
+        """A reader of the Kubernetes API, which connects only once."""
         return self.session.reader
 
     def without_repeats(self) -> "SiteState":
-        """For measurements, which must see each failure of the API, and its end."""
+        """A copy that retries no reads: measurements must see each failure of the API, and the failure's end."""
         return replace(self, session=replace(self.session, repeats_reads=False))
 
     def roles(self) -> RoleSnapshot:
@@ -55,7 +55,7 @@ class SiteState(StateReader):
         return RoleSnapshot(facts.machines, facts.api_node, replicas=replicas, hosts=hosts)
 
     def timers(self) -> Timers:
-        """Those that were discovered."""
+        """The discovered node grace period, and the defaults of all other timers."""
         return Timers(node_grace_s=self.session.facts.node_grace_s)
 
     def states(self, timeout_s: float | None = None) -> Mapping[str, str]:
@@ -79,11 +79,11 @@ class SiteState(StateReader):
         return True
 
     def announcer_and_leader(self) -> Mapping[str, str]:
-        """Nothing: they depend on what the site is made of."""
+        """Always empty: these roles depend on the site's components."""
         return {}
 
     def list_machines_down(self) -> list[str]:
-        """By the hypervisor, or else by a connection: the API may be down. Raises HypervisorError.
+        """Asks the hypervisor, or else connects to the machine: the Kubernetes API may be down. Raises HypervisorError.
 
         A node that has never answered this computer may be behind a firewall, and is left to the check of nodes.
         """
@@ -114,7 +114,7 @@ class SiteState(StateReader):
         return _join(problems)
 
     def _list_restarts(self, pods: list[Item]) -> str:
-        """Only of machines that have booted during this run: a live migration resets a VM's uptime too."""
+        """Stale Pods, only on machines that booted during this run: a live migration resets a VM's uptime too."""
         machines = [machine for machine in self.session.facts.machines if machine.vmid]
         vms, now_s = self._vms() if machines else {}, time.time()
         booted_s = {m.name: now_s - vm.uptime_s for m in machines if (vm := vms.get(m.vmid)) and vm.status == "running"}
@@ -127,14 +127,14 @@ class SiteState(StateReader):
         except ClusterUnreadable as error:
             if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
                 raise
-            self._denied.add("endpoints")  # for good: a drill's record needs the same parts throughout
+            self._denied.add("endpoints")  # permanently: a drill's record needs the same parts throughout
             slices = []
         return _join(find_stale_endpoints(slices, pods), "lead to no Pod: ")
 
     def _list_workloads(self, unready: Mapping[str, str]) -> str:
-        """Any may be the site's storage or ingress. Excused is what the file accepts.
+        """Unready workloads: any workload may be the site's storage or ingress. Accepted risks are ignored.
 
-        So is what was broken before, in another namespace, if it stores nothing.
+        A workload in another namespace is also ignored if it was already broken and stores nothing.
         """
         facts = self.session.facts
         names = (facts.workload.name, facts.database.name if facts.database else "", "kube-system")

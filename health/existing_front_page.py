@@ -1,4 +1,4 @@
-"""Requests the front page of a site that haproof did not build, and finds out who has answered."""
+"""Requests the front page of an existing site, and finds out whether the site itself has answered."""
 
 import re
 import secrets
@@ -30,7 +30,7 @@ LET_PASS = "let this computer pass, or give site.url an address behind that"
 
 @dataclass(frozen=True)
 class FrontPage:
-    """The `path` after redirects, and its `state`. `is_mistake`: the file does not lead to the site.
+    """The `path` after redirects, and its `state`. `is_mistake`: the environment file does not lead to the site.
 
     `doubt` says why a healthy response may not be the site's own.
     """
@@ -58,7 +58,7 @@ def visit(site: Site, timeout_s: float = VISIT_TIMEOUT_S) -> tuple[str, str]:
 
 
 def read_front_page(site: Site, timeout_s: float = VISIT_TIMEOUT_S) -> FrontPage:
-    """After a stored response, it asks once more, for an address that no cache has. Raises OSError."""
+    """Request the front page; after a cached response, retry with a cache-busting URL. Raises OSError."""
     path = urlsplit(site.base).path + (site.probe or "/")
     try:
         page = _follow(site, path, timeout_s, {})

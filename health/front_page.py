@@ -43,7 +43,7 @@ def check_public_host(name: str, request: Callable[[str], PublicResponse]) -> st
 
 
 def _check_front_page(site: str, get: Callable[[str], tuple[int, str, bytes]], public_name: str = "") -> str:
-    """A whole page is healthy, also after redirects; so is a redirect to another site.
+    """A complete page is healthy, also after redirects; so is a redirect to another site.
 
     `get` returns the status, the Location header and the body for a path of `site`.
     """

@@ -15,9 +15,9 @@ SILENT = PartState("does not respond")
 
 
 def check_nas(session: Session) -> str:
-    """Whether it accepts connections; raises Unreachable if that is unknown.
+    """Whether the NAS accepts connections; raises Unreachable if that is unknown.
 
-    If it accepts none from this computer, which its firewall may keep out, the first worker that responds decides.
+    The NAS's firewall may block this computer. If the connection fails, the first worker that responds decides.
     """
     environment = session.environment
     with suppress(OSError), socket.create_connection((str(environment.nfs.server), NFS_PORT), TIMEOUT_S):
@@ -30,7 +30,7 @@ def check_nas(session: Session) -> str:
 
 
 def check_mount(session: Session) -> str:
-    """Whether the file server has mounted it, as backups and the end of a drill need; raises Unreachable."""
+    """Whether the file server has mounted the NAS, as backups and the end of a drill need; raises Unreachable."""
     server = session.environment.with_role(Role.NFS)[0]
     result = session.shell.run(server, f"{RUN_ON_FILES} true", timeout_s=4 * TIMEOUT_S)
     return "has not mounted the NAS" if result.exit_code else HEALTHY_STATE

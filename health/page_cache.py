@@ -1,4 +1,4 @@
-"""The ways to a site that may have a page cache: to WordPress itself, to MetalLB's address, and to each cache."""
+"""Clients for a site that may have a page cache: for WordPress itself, for MetalLB's address, and for each cache."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -23,7 +23,7 @@ def refuse_stored(headers: Mapping[str, str]) -> None:
 
 
 def connect_to_wordpress(environment: Environment, cache: Machine | None = None) -> WordPressClient:
-    """A visitor at the virtual address, or at `cache`, who never gets a cached page: that raises StoredResponse."""
+    """A visitor at the virtual address, or at `cache`, who bypasses the cache; a cached page raises StoredResponse."""
     client = connect_reader(environment, cache)
     if environment.page_cache:
 

@@ -1,4 +1,4 @@
-"""The state of a part of a target. Decisions read its `kind`; its text is for people and for records."""
+"""The state of a part of a target. Decisions read the state's `kind`; the text is for people and for records."""
 
 from collections.abc import Iterable
 from enum import Enum, auto
@@ -25,9 +25,9 @@ class Kind(Enum):
 
 
 class PartState(str):
-    """A string, as the released functions return it, with the facts that it says.
+    """The text of a state, with the same facts as attributes.
 
-    `reason` is the text as a part of a sentence. Of kind DOWN, `machines` are down, and `starting` are on their way.
+    `reason` is the text as a part of a sentence. For kind DOWN, `machines` are down, and `starting` are joining.
     """
 
     kind: Kind
@@ -36,19 +36,19 @@ class PartState(str):
     starting: tuple[str, ...]
 
     def __new__(cls, text: str, kind: Kind = Kind.FAULT, reason: str = "") -> Self:
-        """The reason is the text, unless it is given."""
+        """`reason` defaults to `text`."""
         state = super().__new__(cls, text)
         state.kind, state.reason, state.machines, state.starting = kind, reason or str(text), (), ()
         return state
 
     @classmethod
     def unread(cls, reason: str, kind: Kind = Kind.UNREACHABLE) -> Self:
-        """Of a part that could not be read."""
+        """The state of a part that could not be read."""
         return cls(f"{NO_RESPONSE}{reason}", kind, reason)
 
     @classmethod
     def down(cls, names: Iterable[str], starting: Iterable[str] = ()) -> "PartState":
-        """Of a group without the machines `names`, some of which may be `starting`; healthy if none is missing."""
+        """The state of a group that lacks the machines `names`, some maybe `starting`; healthy if `names` is empty."""
         names, starting = tuple(names), tuple(starting)
         if not names:
             return HEALTHY_STATE
@@ -68,7 +68,7 @@ class PartState(str):
 
     @property
     def is_unread(self) -> bool:
-        """Whether the part has said nothing about itself."""
+        """Whether the part's state could not be read."""
         return self.is_late or self.kind in (Kind.UNREACHABLE, Kind.TOKEN_REJECTED)
 
 
@@ -83,7 +83,7 @@ _FIXED = {str(one): one for one in (HEALTHY_STATE, TOKEN_REJECTED, NO_TABLES, NO
 
 
 def to_state(value: str) -> PartState:
-    """The value itself, if it is a PartState. Callers of released functions may pass the plain text of one."""
+    """Parse the plain text of a state; a PartState is returned unchanged."""
     if isinstance(value, PartState):
         return value
     if value in _FIXED:

@@ -10,17 +10,17 @@ from environments.roles import Role
 
 @dataclass(frozen=True)
 class RoleSnapshot:
-    """The machines of a target, and which of them has which role at the moment.
+    """The machines of a target, and which machine has which role at the moment.
 
     `endpoint` is the control-plane node at which the API is reached. `holders` are the machines that have virtual
-    addresses, by their role; `endpoint` is one of them if the API has such an address. `announcer` announces the
+    addresses, by their role; `endpoint` is a holder if the API has such an address. `announcer` announces the
     site's VIP. `arbitrator` decides which NDB data nodes go on after a split. `replicas` is the number of the site's
     replicas on each machine.
 
     `hosts` has the machines on each host, and is empty if the environment declares no hosts. Proxmox HA restarts the
     `managed` machines. By the design of the target, the site needs each of the `vital_hosts`.
 
-    `caches` are the machines with a page cache. Then one of them is among the `holders`, with the VIP, and `announcer`
+    `caches` are the machines with a page cache. With caches, a cache holds the VIP (see `holders`), and `announcer`
     announces MetalLB's own address. With `has_nas`, the site's files do not pass through the file server.
     """
 
@@ -38,7 +38,7 @@ class RoleSnapshot:
     has_nas: bool = False
 
     def placed(self, environment: Environment, placement: Placement) -> "RoleSnapshot":
-        """With the hosts of `placement`; those with managed machines come last, because their loss moves these."""
+        """A copy with the hosts of `placement`. Hosts of managed machines come last: their loss moves the machines."""
         if not environment.hypervisor.hosts:
             return self
         managed = select_managed(environment)

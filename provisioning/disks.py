@@ -1,4 +1,4 @@
-"""How full the file systems of a machine are, and whether one stalls."""
+"""How full the file systems of a machine are, and whether a disk stalls."""
 
 import re
 import shlex
@@ -10,8 +10,8 @@ from provisioning.nas.jobs import DEFINE_WITHOUT_NAS
 
 READ_USAGE = "stat -f -c 'disk %i %a %b %d %c %n'"  # and directories
 STALL_S = 5
-# A write that hangs cannot be killed, so nothing waits for it; its file has no name, and ends with the process. Only a
-# process that waits in the kernel (state D) counts: on a busy machine, it may not have got that far.
+# A write that hangs cannot be killed, so nothing waits for the writer; its unnamed file disappears with the process.
+# Only a process that waits in the kernel (state D) counts: on a busy machine, the process may not have got that far.
 FIND_STALL = """\
 import os, select, subprocess, sys
 directory, limit_s = sys.argv[1], float(sys.argv[2])
@@ -48,13 +48,13 @@ class Stall:
 
 
 def build_disk_script(environment: Environment, machine: Machine) -> str:
-    """It checks only named directories of the machine itself: others would hang while their server is down."""
+    """A script that prints the usage of named local directories: remote mounts hang while their server is down."""
     directories = " ".join(dict.fromkeys(("/", "/var", DATA_DIRECTORY, environment.nfs.export, *machine.disks_gib)))
     return f"{DEFINE_WITHOUT_NAS}; without_nas {READ_USAGE} {directories} 2>/dev/null; true"
 
 
 def parse_disks(output: str) -> list[Disk]:
-    """Each file system in the output of that script, once."""
+    """Each file system in the output of `build_disk_script`'s script, once."""
     disks: dict[str, Disk] = {}
     for id_, *numbers, directory in re.findall(r"^disk (\S+) (\d+) (\d+) (\d+) (\d+) (\S+)$", output, re.MULTILINE):
         blocks_free, blocks, inodes_free, inodes = map(int, numbers)
@@ -64,11 +64,11 @@ def parse_disks(output: str) -> list[Disk]:
 
 
 def build_stall_script(directory: str) -> str:
-    """It writes and syncs one block in a directory, and ends after STALL_S at the latest."""
+    """A script that writes and syncs one block in a directory, and ends after STALL_S at the latest."""
     return shlex.join(["python3", "-IS", "-c", FIND_STALL, directory, str(STALL_S)])
 
 
 def parse_stall(output: str) -> Stall | None:
-    """What that script has found."""
+    """The stall in the output of `build_stall_script`'s script; None if the output reports no stall."""
     match = re.search(r"^stalled (\S+) +([\w./-]+)$", output, re.MULTILINE)
     return match and Stall(*match.groups())

@@ -30,13 +30,13 @@ class FailedSearch:
         return f"the {kind} {name}" if name else "an unknown plugin"
 
     def create_reset_command(self, database: Database) -> str:
-        """The command line that deletes the record. The next failed search creates it again."""
+        """The command line that deletes the record. The next failed search creates the record again."""
         statement = f"DELETE FROM wp_options WHERE option_name = {quote_sql(self.option)}"
         return on_database(database.environment, database.machine, statement, database.site.database)
 
 
 def parse_failed_searches(rows: Iterable[Sequence[str]]) -> list[FailedSearch]:
-    """From the rows of QUERY. A search of a plugin or theme that is no longer active is left out."""
+    """Parse the rows of QUERY. A search of a plugin or theme that is no longer active is left out."""
     options = {row[0]: row[1] for row in rows if row[1:]}
     active = {f"plugins/{name}" for name in re.findall(r's:\d+:"([^"/]+)', options.get("active_plugins", ""))}
     active |= {f"themes/{options.get(name)}" for name in ("template", "stylesheet")}
@@ -45,5 +45,5 @@ def parse_failed_searches(rows: Iterable[Sequence[str]]) -> list[FailedSearch]:
 
 
 def list_failed_searches(database: Database) -> list[FailedSearch]:
-    """Raises ActionFailed."""
+    """Read the failed searches from the site's database; raises ActionFailed."""
     return parse_failed_searches(database.query(f"USE `{database.site.database}`; {QUERY}"))

@@ -1,6 +1,6 @@
 """Reads the expiry date of an OpenPGP public key and the date of a signature (RFC 9580), without GnuPG.
 
-It verifies no signature: apt does that on the machines.
+This module verifies no signature: apt verifies signatures on the machines.
 """
 
 import base64
@@ -18,8 +18,8 @@ SIGNATURE, PRIMARY_KEY, SUBKEY = 2, 6, 14  # types of packets
 CREATED, LIFETIME, ISSUER, FLAGS, ISSUER_FINGERPRINT = 2, 9, 16, 27, 33  # types of a signature's subpackets
 SELF_SIGNATURES = frozenset({0x10, 0x11, 0x12, 0x13, 0x18, 0x1F})
 SIGNS_DATA = 0x02
-VERSION = 4  # of keys and signatures; the only one that apt in Debian 12 accepts
-# Debian 13's apt refuses these since 2026-02-01, and signatures of version 3 (/usr/share/apt/default-sequoia.config).
+VERSION = 4  # of keys and signatures; the only version that apt in Debian 12 accepts
+# Debian 13's apt refuses these hashes since 2026-02-01, and v3 signatures (/usr/share/apt/default-sequoia.config).
 WEAK_HASHES = {1: "MD5", 2: "SHA-1", 3: "RIPEMD-160", 11: "SHA-224"}
 
 
@@ -46,7 +46,7 @@ class KeyPart:
 
 
 def read_expiry(armored: str) -> datetime | None:
-    """When the last key in the text that can sign expires; None if one never does, or if the text cannot be read."""
+    """When the text's last signing key expires; None if a signing key never expires, or the text cannot be parsed."""
     try:
         packets = _decode(BLOCK, armored)
         expires = max((part.expires for part in _list_parts(packets) if part.signs), default=inf)
@@ -56,7 +56,7 @@ def read_expiry(armored: str) -> datetime | None:
 
 
 def read_signing_time(armored: str) -> datetime | None:
-    """When a text such as apt's `InRelease` was first signed; None if it has no signature that can be read."""
+    """When a text such as apt's `InRelease` was first signed; None if the text has no signature that can be parsed."""
     try:
         times = [
             int.from_bytes(_read_signature(body)[1][CREATED][:4])
@@ -69,7 +69,7 @@ def read_signing_time(armored: str) -> datetime | None:
 
 
 def list_unknown_signers(signed: str, key: str) -> list[str]:
-    """The ids of the keys that have signed a text, if `key` has none of them; empty also if that cannot be read."""
+    """The key ids of a text's signers, if `key` contains no signer; empty also if the input cannot be parsed."""
     try:
         keys = [body for kind, body in _split_packets(_decode(BLOCK, key)) if kind in (PRIMARY_KEY, SUBKEY)]
         signatures = [body for _, body in _split_packets(_decode(SIGNATURE_BLOCK, signed))]
@@ -82,9 +82,9 @@ def list_unknown_signers(signed: str, key: str) -> list[str]:
 
 
 def explain_sqv_refusal(signed: str, key: str) -> str:
-    """Why sqv, the verifier of Debian 13's apt, refuses all signatures of a text by `key`, apart from its expiry.
+    """Why sqv, the verifier of Debian 13's apt, refuses all signatures of a text by `key`, apart from the key's expiry.
 
-    Empty if nothing speaks against one of them, or if that cannot be read.
+    Empty if sqv accepts at least one signature, or if the input cannot be parsed.
     """
     reasons = []
     try:
@@ -123,7 +123,7 @@ def _compute_key_id(body: bytes) -> bytes:
 
 
 def _read_signature(body: bytes) -> tuple[bytes, dict[int, bytes]]:
-    """The id of its key, and the subpackets that it covers."""
+    """The issuer's key id, and the hashed subpackets of a signature."""
     end = 6 + int.from_bytes(body[4:6])
     signed = dict(_split_subpackets(body[6:end]))
     fields = dict(_split_subpackets(body[end + 2 : end + 2 + int.from_bytes(body[end : end + 2])])) | signed
@@ -149,7 +149,7 @@ def _list_parts(packets: bytes) -> list[KeyPart]:
             part, time = parts[-1], int.from_bytes(signed.get(CREATED, b""))
             if issuer == key_id:
                 part.bindings.append((time, body[3]))
-            # A signature directly on the key often only names who may revoke it.
+            # A signature directly on the key often only names who may revoke the key.
             if issuer == key_id and time >= part.signed and (body[1] != 0x1F or LIFETIME in signed):
                 part.signed, part.lifetime_s = time, int.from_bytes(signed.get(LIFETIME, b""))
                 part.signs = FLAGS not in signed or bool(signed[FLAGS][0] & SIGNS_DATA)
@@ -157,7 +157,7 @@ def _list_parts(packets: bytes) -> list[KeyPart]:
 
 
 def _split_packets(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Type and body of each packet, in the current format or in the legacy one (section 4.2)."""
+    """Type and body of each packet, in the current format or in the legacy format (section 4.2)."""
     start = 0
     while start < len(data):
         header = data[start]
@@ -182,7 +182,7 @@ def _split_subpackets(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def _read_length(data: bytes, start: int) -> tuple[int, int]:
-    """The position after a length of one, two or five bytes, and its value."""
+    """The position after a length of one, two or five bytes, and the length's value."""
     first = data[start]
     if first < 192:
         return start + 1, first

@@ -1,4 +1,4 @@
-"""What visitors noticed of a failure, as a drill's `verdict.json` keeps it."""
+"""What visitors noticed of a failure, as a drill's `verdict.json` records it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
@@ -6,11 +6,11 @@ from typing import Any
 
 from results.tolerances import PAGE_RESPONSE_MAX_S
 
-# For each way to the site, two probes: of its address 20 times a second, and of a complete page once a second.
+# For each route to the site, two probes: of the address 20 times a second, and of a complete page once a second.
 ADDRESS_AND_PAGES: Mapping[str, tuple[str, str]] = {"public": ("public", "page/public"), "inside": ("vip", "page/vip")}
-# With a page cache, those are about people who need WordPress, and these about readers of cached pages.
+# With a page cache, the probes above stand for people who need WordPress, and these probes for readers of cached pages.
 READERS_AT: Mapping[str, str] = {"public": "reader/public", "inside": "reader/vip"}
-DRAIN = "drain"  # the name of that fault
+DRAIN = "drain"  # the name of the fault that drains a node
 NOT_DRAINED = "was not drained"
 KINDS = ("down", "partial", "slow")
 # Faults whose names end like this happen in an instant, so no duration is shown for them.
@@ -24,11 +24,11 @@ def format_seconds(length_s: float) -> str:
 
 @dataclass(frozen=True)
 class VisitorLoss:
-    """What visitors lost on one way to the site, and how much was allowed; None without a time limit.
+    """What visitors lost on one route to the site, and how much was allowed; None without a time limit.
 
     `slow_s`: the longest delay of pages that did load. `until_repaired`: the site was down until the fault was undone.
     `failed_share`: of the requests in `partial_s`. `forgiven`: the requests that failed in an interruption that is too
-    short to count; if nothing else failed, `partial_s` is its length.
+    short to count; if nothing else failed, `partial_s` is the interruption's length.
     """
 
     down_s: float
@@ -56,7 +56,7 @@ class VisitorLoss:
         return bool(self.forgiven) and not self.down_s and not self.failed_share
 
     def __str__(self) -> str:
-        """In a few words."""
+        """The loss in a few words."""
         match self.kind:
             case "down":
                 return f"site down {format_seconds(self.down_s)}"
@@ -70,7 +70,7 @@ class VisitorLoss:
 
     @property
     def cost(self) -> str:
-        """The same; but where nothing took over, the length is only that of the drill."""
+        """The loss in a few words. Without a failover, the outage's length only reflects the drill's duration."""
         return f"site down until it is back ({format_seconds(self.down_s)})" if self.until_repaired else str(self)
 
     @property
@@ -86,9 +86,9 @@ class VisitorLoss:
 
 @dataclass(frozen=True)
 class ReaderImpact:
-    """What readers of cached pages lost on each way, or None if that was not measured.
+    """What readers of cached pages lost on each route; None for a route that was not measured.
 
-    `is_emulated`: the public way leads through an emulated Cloudflare.
+    `is_emulated`: the public route leads through an emulated Cloudflare.
     """
 
     public: VisitorLoss | None
@@ -97,25 +97,25 @@ class ReaderImpact:
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> "ReaderImpact":
-        """From its part of a `verdict.json`."""
+        """Read the `readers` part of a `verdict.json`."""
         public, inside = (data[way] and VisitorLoss(**data[way]) for way in ("public", "inside"))
         return cls(public, inside, data["is_emulated"])
 
     @property
     def worst(self) -> VisitorLoss | None:
-        """The way that lost more."""
+        """The greater loss of the two routes."""
         return max((loss for loss in (self.public, self.inside) if loss), key=lambda loss: loss.lost, default=None)
 
     @property
     def noticed(self) -> str:
-        """What they noticed on each way, in a few words; empty if it was nothing."""
+        """What readers noticed on each route, in a few words; empty if readers noticed nothing."""
         public = "through the emulated Cloudflare" if self.is_emulated else "at the public host"
         ways = {"on the LAN": self.inside, public: self.public}
         return "; ".join(f"{way}, {loss}" for way, loss in ways.items() if loss and any(loss.lost))
 
     @property
     def sentence(self) -> str:
-        """The same as a sentence."""
+        """What readers noticed, as a sentence."""
         if not self.inside:
             return "What readers of cached pages noticed was not measured."
         return f"Readers of cached pages{f': {self.noticed}' if self.noticed else ' noticed nothing'}."
@@ -126,7 +126,7 @@ class Impact:
     """What failed for `held_s` seconds, and what visitors noticed at the public host and at the virtual address.
 
     `together`: several machines failed at the same time. `public` or `inside` is None if it was not measured.
-    `failed_writes`: posts and uploads of editors that were not acknowledged. `hosts`: those that were hit as a whole.
+    `failed_writes`: posts and uploads of editors that were not acknowledged. `hosts`: hosts that failed as a whole.
     With a page cache, `public` and `inside` are about people who need WordPress, and `readers` about all others.
     `editors_s`: how long editors could not write.
     """
@@ -145,7 +145,7 @@ class Impact:
 
     @classmethod
     def read(cls, verdict: Mapping[str, Any]) -> "Impact | None":
-        """From a drill's `verdict.json`; None if an earlier version wrote it."""
+        """From a drill's `verdict.json`; None if an earlier version wrote the file."""
         if (data := verdict.get("visitors")) is None:
             return None
         ways = {way: data[way] and VisitorLoss(**data[way]) for way in ADDRESS_AND_PAGES}
@@ -161,14 +161,14 @@ class Impact:
 
     @property
     def unaffected(self) -> str:
-        """The way to the site, `public` or `inside`, whose visitors noticed nothing while the others did."""
+        """The route, `public` or `inside`, whose visitors noticed nothing while the other route had a loss."""
         ways = {"public": self.public, "inside": self.inside}
         unaffected = [name for name, way in ways.items() if way and not any(way.lost)]
         return unaffected[0] if len(unaffected) == 1 and all(ways.values()) else ""
 
     @property
     def worst(self) -> VisitorLoss | None:
-        """The way to the site that lost more."""
+        """The greater loss of the two routes to the site."""
         return max((loss for loss in (self.public, self.inside) if loss), key=lambda loss: loss.lost, default=None)
 
     @property
@@ -179,7 +179,7 @@ class Impact:
 
     @property
     def sentence(self) -> str:
-        """What visitors noticed, in one sentence; others say what readers of cached pages and editors lost."""
+        """What visitors noticed, in one sentence; more sentences say what readers of cached pages and editors lost."""
         editors = f" {_count(self.failed_writes, 'write', 'of editors failed')}." if self.failed_writes else ""
         editors += f" {self.editors.capitalize()}." if self.editors else ""
         if self.readers:
@@ -192,7 +192,7 @@ class Impact:
             return f"What visitors{which} noticed was not measured."
         if not any(loss.lost):
             return f"Visitors{which} noticed nothing."
-        # If one way was unaffected, name the visitors of the other.
+        # If one route was unaffected, name the visitors of the other route.
         who = {"inside": "Visitors of the public host", "public": "Visitors on the LAN"}.get(
             self.unaffected, "Visitors"
         )

@@ -26,7 +26,7 @@ SERVICES: Mapping[str, str] = {
 }
 # Services that exist once per machine, by the part of the id before the slash.
 OF_MACHINES: Mapping[str, str] = {"pod": "replica on", "ndb": "data node"}
-WATCHED = "watch/"  # and the URL of another application; it has no limit, and changes no verdict
+WATCHED = "watch/"  # prefix of another application's URL; such a service has no limit, and changes no verdict
 WRITE_NAMES: Mapping[str, str] = {
     "row": "database rows",
     "post": "posts",
@@ -45,7 +45,7 @@ def name_service(service: str) -> str:
 
 
 def name_role(role: str) -> str:
-    """The readable name of a role; an unknown one is a machine."""
+    """The readable name of a role; “machine” for an unknown role."""
     return ROLES[role].label if role in ROLES else "machine"
 
 
@@ -70,7 +70,7 @@ def name_figure(name: str) -> str:
 
 
 def get_service_order(service: str) -> tuple[int, str]:
-    """Sort key of services: first those that visitors use, last those of single machines."""
+    """Sort key of services: first the services that visitors use, last the services of single machines."""
     return [*SERVICES, service].index(service), service
 
 

@@ -1,4 +1,4 @@
-"""What visitors were predicted to lose, as a drill's `verdict.json` keeps it. It changes no verdict and no limit."""
+"""The predicted loss of visitors in a drill's `verdict.json`. A prediction changes no verdict and no limit."""
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
@@ -14,8 +14,8 @@ OVERVIEW_FILE = "cluster.json"  # the predictions for all applications of a clus
 class PredictedLoss:
     """From the fault, all requests fail for `down_s`, and `share` of them for `failing_s`; None: until the repair.
 
-    It `may_be_worse` because of something unknown, and `may_be_shorter` by a failover whose time is unknown.
-    One that `depends_on_order` is the worst that the order of new Pods can bring.
+    The loss `may_be_worse` because of something unknown, and `may_be_shorter` by a failover whose time is unknown.
+    A loss that `depends_on_order` is the worst case of any order of new Pods.
     """
 
     down_s: float | None = 0.0
@@ -31,18 +31,18 @@ class PredictedLoss:
         return cls(**verdict["predicted"]) if verdict.get("predicted") else None
 
     def to_record(self) -> dict[str, Any]:
-        """Without the flags that are not set, which earlier versions do not know."""
+        """The fields as a dict, without the unset flags, which earlier versions do not know."""
         return {key: value for key, value in asdict(self).items() if value is not False}
 
     @property
     def kind(self) -> str:
-        """`down`, `partial` or `nothing`, as that of a measured loss; or `unknown`."""
+        """`down`, `partial` or `nothing`, like the kind of a measured loss; or `unknown`."""
         least = "unknown" if self.may_be_worse else "nothing"
         return "down" if self.down_s != 0 else "partial" if self.failing_s != 0 else least
 
     @property
     def brief(self) -> str:
-        """The worst of it, for a table."""
+        """The worst part of the loss, for a table."""
         word, length_s = ("down", self.down_s) if self.kind == "down" else ("errors", self.failing_s)
         if self.may_be_shorter:
             return f"{word}, time unknown"

@@ -1,4 +1,4 @@
-"""The filter for secrets, with those of one environment."""
+"""The filter for secrets, with the secrets of one environment."""
 
 from contextlib import suppress
 
@@ -17,7 +17,7 @@ class Redactor(SecretFilter):
 
     @classmethod
     def of(cls, environment: Target, *others: str) -> "Redactor":
-        """For `others`, the secrets in the settings, and those that they refer to and that can be read now."""
+        """A filter for `others`, the settings' inline secrets, and the referenced secrets that can be read now."""
         secrets = [*list_inline_secrets(dict(environment))] if isinstance(environment, BaseModel) else []
         for _, reference in secret_references(environment):
             with suppress(SecretMissing):

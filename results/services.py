@@ -10,8 +10,8 @@ WRITES = ("write/row", *EDITORS)
 ADDRESSES, PAGES = ("vip", "public"), ("page/vip", "page/public")
 VISITORS = (*ADDRESSES, *PAGES)
 PUBLIC_LONG_TIMEOUT = "public/patient"  # the public host, probed with a timeout of 20 s instead of 4 s
-# With a page cache, these get no cached page. Then there are also readers of cached pages, by the service whose pages
-# they read, and the small file at MetalLB's own address.
+# With a page cache, the services above bypass the cache. Drills then also probe readers of cached pages, keyed by the
+# service whose pages they read, and the small file at MetalLB's own address.
 READER_OF: Mapping[str, str] = {"page/vip": READERS_AT["inside"], "page/public": READERS_AT["public"]}
 READERS, ORIGIN = tuple(READER_OF.values()), "origin"
 # Not probed if the environment has no public host.
@@ -20,4 +20,4 @@ API = ("api/read", "api/write")
 DATA = ("sql", "write/row")
 FILES = ("nfs", "nfs/read", "nfs/write")
 
-OWNERS = "owners/"  # and an address that moves; the state names the machines that answer for it
+OWNERS = "owners/"  # prefix of a virtual address; the state names the machines that answer for the address

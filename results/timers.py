@@ -1,6 +1,6 @@
-"""The timers of a target's components, and how long an outage may last because of them.
+"""The timers of a target's components, and how long an outage may last because of these timers.
 
-Defaults are those of Kubernetes 1.30, MetalLB 0.13 and NDB 8; other settings are read from the target.
+The defaults come from Kubernetes 1.30, MetalLB 0.13 and NDB 8; other settings are read from the target.
 """
 
 import math
@@ -12,8 +12,8 @@ from common.duration import parse_duration_s
 
 FAULT_DURATION = "duration of the fault"  # the name of this part in a budget
 EDITOR_TIMEOUT_S = 60.0  # browsers wait longer than probes, and a write that waits is not lost
-TIMERS = "timers"  # the subject under which a drill records them
-# What the components call the timers that are read from them.
+TIMERS = "timers"  # the subject under which a drill records the timers
+# The components' own names for the timers that haproof reads.
 SETTINGS = {
     "node_grace": "node-monitor-grace-period",
     "node_monitor": "node-monitor-period",
@@ -122,7 +122,7 @@ class Budget:
     def with_pending(self, pending_s: float) -> "Budget":
         """The budget of slow requests that need the same parts, and may hang for `pending_s`.
 
-        They are rare, so several failures in a row look like a full outage: that has no limit of its own.
+        Such requests are rare, so several failures in a row look like a full outage, which gets no separate limit.
         """
         if not self.parts:
             return self
@@ -170,7 +170,7 @@ def suspicion_s(timers: Timers, speakers: int) -> float:
 def address_takeover(timers: Timers, speakers: int) -> Budget:
     """The node that announces the virtual address is down: its peers suspect it, declare it dead, and one takes over.
 
-    In the worst case it is probed last. The gratuitous ARP that follows takes no time.
+    In the worst case the node is probed last. The gratuitous ARP that follows takes no time.
     """
     return _takeover(
         probing_all_peers=max(1, speakers - 1) * timers.probe_s,
@@ -181,7 +181,7 @@ def address_takeover(timers: Timers, speakers: int) -> Budget:
 
 
 def endpoints_dropped(timers: Timers) -> Budget:
-    """A node is down: its Pods are removed from their Services as soon as it is NotReady."""
+    """A node is down: its Pods are removed from their Services as soon as the node is NotReady."""
     return _takeover(
         node_grace_period=timers.node_grace_s,
         controller_interval=timers.node_monitor_s,
@@ -234,7 +234,7 @@ def api_server_frozen(timers: Timers) -> Budget:
 
 
 def api_server_resumed(hold_s: float) -> Budget:
-    """An API server without a replacement is frozen for `hold_s`, and then serves what has waited."""
+    """An API server without a replacement is frozen for `hold_s`, and then serves the queued requests."""
     return outage_until_restart(hold_s, catching_up=15.0)
 
 
@@ -250,7 +250,7 @@ def after_liveness_probes(budget: Budget) -> Budget:
 
 
 def sql_node_lost(timers: Timers) -> Budget:
-    """The SQL node that the site uses is down, and another one gets its address.
+    """The SQL node that the site uses is down, and another SQL node gets its address.
 
     Rows stay locked until the data nodes miss four heartbeats of the lost node (NDB's manual, HeartbeatIntervalDbApi).
     """
@@ -265,9 +265,9 @@ def controllers_moved(timers: Timers) -> Budget:
 
 
 def restarted_by_ha(timers: Timers, **afterwards: float) -> Budget:
-    """A host is down, and Proxmox HA starts its machine on another one.
+    """A host is down, and Proxmox HA starts its machine on another host.
 
-    It takes longest if the host was the master of Proxmox HA: the next one waits for its lock, and for the fence delay.
+    The restart takes longest if the host was the HA master: the next master waits for the lock and the fence delay.
     Six rounds pass in between: two for each lock that is taken over, one for the recovery, and one for the start.
     """
     return _takeover(
@@ -285,22 +285,22 @@ def after_host_boot(timers: Timers, budget: Budget) -> Budget:
 
 
 def in_sequence(*budgets: Budget) -> Budget:
-    """Takeovers of which each may have to wait for the one before; parts of one name pass at the same time."""
+    """The budget of takeovers that may run one after another; parts with the same name run concurrently."""
     names = dict.fromkeys(name for budget in budgets for name in budget.parts)
     parts = {name: max(budget.parts.get(name, 0.0) for budget in budgets) for name in names}
     return Budget(parts, takeover=bool(parts))
 
 
 def tunnel_client_lost(timers: Timers | None = None) -> Budget:
-    """A tunnel machine is down, and others serve. Until Cloudflare notices that, it still sends requests there."""
+    """A tunnel machine is down, and others serve. Cloudflare sends requests to the machine until it notices."""
     return _takeover(lost_connections_noticed=(timers or Timers()).tunnel_failover_s)
 
 
 def link_repaired(timers: Timers, hold_s: float) -> Budget:
-    """Requests that need a bad link fail until it is repaired, and until those who missed each other have noticed.
+    """Requests that need a bad link fail until the link is repaired, and until the peers have noticed the repair.
 
-    TCP doubles its pauses, so a connection can stay silent for as long again (RFC 6298, section 5.5). A node that was
-    NotReady becomes Ready with its next status.
+    TCP backs off exponentially, so a connection can stay silent for as long again (RFC 6298, section 5.5). A node that
+    was NotReady becomes Ready with its next status.
     """
     afterwards = {"next_retransmission": hold_s, "two_heartbeats": 2 * timers.heartbeat_s}
     return Budget({**outage_until_restart(hold_s, **afterwards).parts, **virtual_address_moved(timers).parts})
@@ -309,7 +309,7 @@ def link_repaired(timers: Timers, hold_s: float) -> Budget:
 def address_contested(timers: Timers) -> Budget:
     """The standby does not hear the holder of an address, and takes it too. Each announcement resets connections.
 
-    keepalived repeats its announcement after five seconds (vrrp_garp_master_delay). After the repair, one gives way.
+    keepalived repeats its announcement after 5 s (vrrp_garp_master_delay). After the repair, one machine yields.
     """
     moved = virtual_address_moved(timers)
     return Budget({**moved.parts, "repeated announcement": 5.0}, second_outage=moved, takeover=True)
@@ -345,8 +345,8 @@ def data_node_unreachable(timers: Timers) -> Budget:
 def data_node_killed(timers: Timers) -> Budget:
     """The process of an NDB data node is killed: its sockets close, so its peers know at once (measured: 0.41 s).
 
-    When it joins again, a few statements fail with a temporary error (1204, distribution changed); NDB's manual says to
-    retry them. A full outage must be shorter than the restart: otherwise the other data node did not take over.
+    When the node rejoins, a few statements fail with a temporary error (1204, distribution changed), which NDB's manual
+    says to retry. A full outage must be shorter than the restart: otherwise the other data node did not take over.
     """
     budget = _takeover(takeover=2.0, restart_delay=timers.restart_s, rejoining=10.0)
     return replace(budget, full_outage=_budget(takeover=2.0, distribution_changed=5.0))

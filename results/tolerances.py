@@ -1,10 +1,10 @@
-"""What the evaluation of drills forgives, in one table. Every certificate prints the table of its time.
+"""The tolerances of drill evaluation, in one table. Every certificate prints the table that applied to its run.
 
-A change that makes a value more lenient needs a test with a record just beyond it that still fails.
+A change that makes a value more lenient needs a test with a record just beyond the new value that still fails.
 """
 
 # A response that takes longer counts as a failure; shorter delays are latency, which load tests measure. Nielsen's
-# usability studies: a delay of up to a second does not interrupt a person's thoughts. It is twice that here, because
+# usability studies: a delay of up to a second does not interrupt a person's thoughts. The limit is twice that, because
 # machines that boot take processor time from the web servers.
 RESPONSE_MAX_S = 2.0
 # For complete pages, and for posts and uploads, which need WordPress too: people wait ten seconds before they turn to
@@ -12,35 +12,35 @@ RESPONSE_MAX_S = 2.0
 PAGE_RESPONSE_MAX_S = 10.0
 # When MetalLB's speaker starts on a node, it claims the virtual address until it has found the other speakers.
 ADDRESS_CLAIM_MAX_S = 0.25
-# After so many served requests in a row, a service is back. While it lacks one of ten replicas, so long a row has a
+# After this many served requests in a row, a service is back. With one of ten replicas down, such a streak has a
 # chance of 1 in 37,000.
 SERVED_IN_A_ROW = 100
 # kube-proxy picks a replica at random, so the failures among n requests are binomially distributed. Chance alone
-# exceeds their mean by so many standard deviations about once in a million times.
+# exceeds the mean by this many standard deviations about once in a million times.
 SHARE_DEVIATIONS = 5.0
-# With so much CPU time taken from the computer that measures, a failure may be that computer's.
+# With this much CPU steal on the computer that measures, a failure may be that computer's.
 CPU_TAKEN_MIN_PERCENT = 20.0
-# Where the target runs on the computer that measures: the share of the time from which it is overloaded, because some
-# task waits for a processor, or all wait for a disk or for memory.
+# Where the target runs on the computer that measures: the share of the time from which that computer is overloaded,
+# because some task waits for a processor, or all tasks wait for a disk or for memory.
 CPU_WAIT_MIN_PERCENT, STALL_MIN_PERCENT = 80.0, 25.0
-# An overload of the processors goes on while they are so busy. The kernel's CPU wait is a mean of all processors, and
-# drops while the waiting tasks are queued on some of them.
+# A CPU overload continues while the processors are this busy. The kernel's CPU wait is a mean of all processors, and
+# drops while the waiting tasks are queued on only some processors.
 CPU_BUSY_MIN_PERCENT = 99.0
 # With the defaults of Kubernetes, an overload of this length fails three readiness probes. The replicas then get no
-# requests, which ends the overload, but they are Ready again only after their next probe.
+# requests, which ends the overload, but the replicas are Ready again only after their next probe.
 LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S = 30.0, 10.0
-# A probe that is sent later than this, and later than the next one is due, has not measured its time.
+# A probe that is sent later than this, and later than the next probe is due, has not measured its time.
 PROBE_LATE_MAX_S = RESPONSE_MAX_S / 2
 # A page cache waits less than two seconds for WordPress before it serves an old page.
 STORED_PAGE_MAX_S = 2.0 + RESPONSE_MAX_S
-# That wait of a page cache. A request that takes as long is evidence that WordPress hangs.
+# How long a page cache waits for WordPress. A request that takes as long is evidence that WordPress hangs.
 HANGING_S = 1.5
-# After a repair, a response is slow if it takes more than RESPONSE_MAX_S, and so many times as long as before.
+# After a repair, a response is slow if it takes more than RESPONSE_MAX_S, and this many times as long as before.
 SLOWER_FACTOR = 3.0
-# So long without a failure starts a drill, and ends each round: enough for three results of the slowest probe.
+# This long without a failure starts a drill, and ends each round: enough for three results of the slowest probe.
 STEADY_S = 6.0
-# A service that fails so many times anew after a repair may go on so. It has recovered only after twice its last pause
-# between failures, but needs no more than QUIET_MAX_S: a round waits for 90 s.
+# A service that fails again this many times after a repair may be flapping. The service has recovered only after twice
+# its last pause between failures, but needs no more than QUIET_MAX_S: a round waits for 90 s.
 RELAPSES, QUIET_MAX_S = 3, 60.0
 # Normally undoing a fault takes seconds; if it takes longer, an outage may be the hypervisor's fault.
 HEAL_MAX_S = 60.0

@@ -21,12 +21,12 @@ def describe_writes(drill: Drill) -> str:
 
 
 def is_loss_by_design(drill: Drill) -> bool:
-    """Whether it lost only writes that were newer than the database's last checkpoint."""
+    """Whether the drill lost only writes that were newer than the database's last checkpoint."""
     return bool(_count(drill, ("unsaved",))) and not _count(drill, ("lost", "corrupted", "duplicated", "oversold"))
 
 
 def summarize_writes(drills: Iterable[Drill]) -> str:
-    """For all drills of a run; empty if none has lost a write, and none is known to have kept them."""
+    """A summary for a run; empty if no drill has lost a write, and no drill is known to have kept its writes."""
     writing = [drill for drill in drills if drill.get("writes")]
     losses = [
         f"{lost} in {drill['drill']}{' (newer than the last checkpoint)' * is_loss_by_design(drill)}"

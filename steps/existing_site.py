@@ -1,4 +1,4 @@
-"""A pytest plugin: the scenarios of a site that haproof did not build. They follow from its machines."""
+"""A pytest plugin: the scenarios of an existing site, which are derived from the site's machines."""
 
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -59,7 +59,7 @@ ROWS = pytest.StashKey[dict[str, Path | Finding]]()  # of the table of machines
 
 @dataclass(frozen=True)
 class SiteScenario:
-    """A scenario; `name` selects it with -k, and `run` carries out its `steps`."""
+    """A scenario; `name` selects the scenario with -k, and `run` carries out its `steps`."""
 
     name: str
     title: str
@@ -72,14 +72,14 @@ class SiteTest(pytest.Function):
     """The test of a scenario."""
 
     def repr_failure(self, excinfo: pytest.ExceptionInfo[BaseException]) -> Any:  # type: ignore[override]
-        """For a result: its reason, instead of a traceback."""
+        """For an error that is a test result, show the reason instead of a traceback."""
         if isinstance(excinfo.value, AssertionError | Inconclusive | DrillNotStarted | ActionFailed):
             return wrap(str(excinfo.value).partition("\nassert ")[0], "")
         return super().repr_failure(excinfo)
 
 
 def list_site_scenarios(session: SiteSession) -> Iterator[SiteScenario]:
-    """First those that only read, then a drill for each machine, then what the drills show together."""
+    """First the read-only scenarios, then a drill for each machine, then what the drills show together."""
     for parts, title, promise in (
         (("machines", "nodes"), "Every machine runs, and every node is Ready", "P3"),
         (("replicas",), "All replicas of the site are ready", "P2"),
@@ -154,13 +154,13 @@ def _run_drill(machine: str, drill: Drill, session: SiteSession, request: pytest
 
 
 def _get_results(session: SiteSession, request: pytest.FixtureRequest) -> dict[SiteMachine, DrillResult | None]:
-    """The result of each machine's drill in this run; None if it has none."""
+    """The result of each machine's drill in this run; None for a machine without a result."""
     drills: DrillRunner = request.getfixturevalue("drills")
     return {machine: drills.done.get(drill.name) for machine, drill in create_machine_drills(session.facts).items()}
 
 
 def _check_drills(results: Mapping[SiteMachine, DrillResult | None], check: Callable[[DrillResult], None]) -> None:
-    """One part of these drills; a failure in any of them comes before a missing result."""
+    """Apply `check` to each drill's result; a failure in any drill takes precedence over a missing result."""
     findings = []
     for machine, result in results.items():
         try:
@@ -191,7 +191,7 @@ def _check_recovery(session: SiteSession, request: pytest.FixtureRequest) -> Non
 
 
 def _check_writes(item_type: str, session: SiteSession, request: pytest.FixtureRequest) -> None:
-    """In the drills of all machines, among which is the one that stores such writes."""
+    """Check the writes in the drills of all machines, which include the machine that stores such writes."""
     results = _get_results(session, request)
     if not session.site.site.user:
         raise NotTested(explain_no_writer(session.facts))
@@ -211,7 +211,7 @@ def _check_writes(item_type: str, session: SiteSession, request: pytest.FixtureR
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """The option with which a nightly run checks."""
+    """Add --recorded-cluster, which a nightly run uses for its check."""
     parser.getgroup("haproof").addoption(
         "--recorded-cluster", action="store_true", help="refuse an existing site whose cluster is not the recorded one"
     )
@@ -224,7 +224,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Discover the site, if the file is that of one; an error ends the run with exit code 2."""
+    """Discover the site, if the environment file describes an existing site; an error ends the run with exit code 2."""
     config = session.config
     if not is_existing_site(config.option.env):
         return
@@ -278,7 +278,7 @@ def _create_test(module: pytest.Module, scenario: SiteScenario) -> pytest.Functi
 
 
 def _write_page(config: pytest.Config, site: SiteSession) -> None:
-    """Once, among the evidence that the certificate signs."""
+    """Write the site's page once, into the evidence that the certificate signs."""
     if SITE_PAGE not in config.stash:
         folder, predictor = config.pluginmanager.getplugin(PLUGIN).evidence_folder(site), config.stash[PREDICTOR]
         make_private(folder)
@@ -305,7 +305,7 @@ def _list_sections(config: pytest.Config, site: SiteSession) -> Iterator[tuple[s
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, config: pytest.Config
 ) -> Generator[None, None, None]:
-    """Weak points and parts before the promises; after them, a line for each machine, or the predictions."""
+    """Weak points and parts before the promises; after the promises, a line for each machine, or the predictions."""
     if not (site := config.stash.get(SITE, None)):
         return (yield)
     terminalreporter.section(site.site.name)

@@ -1,1 +1,1 @@
-"""Faults that wait: what would not come back, what changes the site undeclared, and what runs out."""
+"""Latent faults: services that would not restart, undeclared changes to the site, and resources that run out."""

@@ -1,4 +1,4 @@
-"""Whether there are backups on another device, whether the last ones succeeded, and how old they are."""
+"""Whether there are backups on another device, whether the last backups succeeded, and how old the backups are."""
 
 import shlex
 from datetime import UTC, datetime, timedelta
@@ -20,7 +20,7 @@ from provisioning.session import Session
 from provisioning.target import manual
 from steps.assertions import assert_no_failures, failure_unless
 
-# Prints when the last good backup ended, or 0. If the last one failed: then `failed`, and its output.
+# Prints when the last good backup ended, or 0. If the last backup failed, also prints `failed` and its output.
 READ_LAST = f"""
 stat -c %Y {DONE} 2> /dev/null || echo 0
 systemctl is-failed -q {UNIT}.service || exit 0
@@ -40,7 +40,7 @@ def describe_last_good(ended_s: int, now: datetime) -> str:
 
 @given("an environment with backups or with the choice to go without")
 def has_chosen(environment: Environment) -> None:
-    """The message has the lines to add."""
+    """The failure message has the lines to add."""
     if backup_place.lacks_choice(environment):
         raise AssertionError(
             "expected backups of the site, found no [backup]. At the top of the file, add "
@@ -51,7 +51,7 @@ def has_chosen(environment: Environment) -> None:
 
 @then("the repository is on none of the site's machines, hosts and NAS")
 def is_on_another_device(target: Session, backup: Backup) -> None:
-    """Looks for what the file does not show: the address of a name, and the further addresses of hosts."""
+    """Looks for what the environment file does not show: the addresses of names, and further addresses of hosts."""
     environment = target.environment
     devices = dict(backup_place.list_own_devices(environment))
     if why := backup_place.explain_own_device(backup.repository, devices):
@@ -82,7 +82,7 @@ def is_on_another_device(target: Session, backup: Backup) -> None:
 
 @then("the last backup has succeeded, and the repository has a recent one")
 def last_backup_succeeded(target: Session, backup: Backup) -> None:
-    """Asks systemd and then the repository: one that was emptied since makes no backup fail."""
+    """Asks systemd and then the repository: emptying the repository afterwards makes no backup fail."""
     environment, now = target.environment, datetime.now(UTC)
     machine = environment.with_role(Role.NFS)[0]
     ended, *failed = hide_secrets(target.shell.check(machine, READ_LAST), backup).splitlines()
@@ -99,7 +99,7 @@ def last_backup_succeeded(target: Session, backup: Backup) -> None:
 
 @then("no machine's newest backup is older than its schedule allows")
 def machine_backups_are_recent(target: Session, machine_backups: MachineBackups, outlook: Outlook) -> None:
-    """A machine without any backup may be new; that is a warning once it has run for so long."""
+    """A machine without any backup may be new; it gets a warning once its uptime exceeds the maximum backup age."""
     age_max = timedelta(days=7 if " " in machine_backups.schedule else 1) + MACHINES_LATE_MAX
     rows = target.hypervisor.call("get", f"storage/{machine_backups.storage}/content", content="backup")
     vms, now, failures = select_own_vms(target.environment, target.hypervisor.vms()), datetime.now(UTC), {}

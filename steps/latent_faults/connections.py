@@ -26,7 +26,7 @@ NEEDED = (
     ((*NDB_CLIENTS, Role.NDB_MANAGEMENT), Role.NDB_MANAGEMENT, 1186, "NDB's management server"),
     (NDB_CLIENTS, Role.NDB_DATA, 11860, "NDB's data node"),
 )
-# `connect ADDRESS PORT` prints both and the error, if two attempts fail: a busy machine may be too slow for one.
+# `connect ADDRESS PORT` prints address, port and error if two attempts fail: on a busy machine, one may time out.
 CONNECT = """
 attempt() { said=$(LC_ALL=C timeout 5 bash -c ": < /dev/tcp/$1/$2" 2>&1); }
 connect() { attempt "$@" || attempt "$@" || { said=${said##*: }; echo "$1:$2 ${said:-no response}"; }; }
@@ -42,7 +42,7 @@ class Connection(NamedTuple):
 
 
 def list_connections(environment: Environment, client: Machine) -> Iterator[Connection]:
-    """Also to each machine that may get a virtual address later."""
+    """The connections that `client` needs, also to each machine that may get a virtual address later."""
     cached = [((Role.TUNNEL,), Role.WORKER, NODE_PORT, "the site")] if environment.page_cache else []
     for clients, role, port, name in (*NEEDED, *cached):
         for server in environment.with_role(role) if client.role in clients else ():
@@ -53,7 +53,7 @@ def list_connections(environment: Environment, client: Machine) -> Iterator[Conn
 
 
 def _find_address(environment: Environment, client: Machine, server: Machine) -> IPv4Address:
-    """The one that a build gives to the client."""
+    """The server's address that a build configures on the client."""
     if client.role in NODES and server.role in NODES:
         return environment.address(server)
     if server.role in (Role.NDB_MANAGEMENT, Role.NDB_DATA):
@@ -74,7 +74,7 @@ def open_connections(target: Session, client: Machine, connections: Sequence[Con
 
 @then("each of them can open the connections that it needs after a restart")
 def connections_can_be_opened(machines: tuple[Machine, ...], target: Session) -> None:
-    """From the machine itself, so through every firewall on the way."""
+    """Connects from the machine itself, so the connection passes every firewall on the path."""
     failures: dict[str, list[str]] = {machine.name: [] for machine in machines}
 
     def check(machine: Machine) -> None:

@@ -1,4 +1,4 @@
-"""What the database would lose or change at a restart, and what else writes to it."""
+"""What the database would lose or change at a restart, and what else writes to the database."""
 
 from pytest_bdd import then
 
@@ -19,7 +19,7 @@ def tables_are_logged(database: Database) -> None:
 
 @then("no setting of an SQL node differs from its configuration file, now or at its next start")
 def settings_are_those_of_the_file(database: Database) -> None:
-    """Either way, the database would be another one after a restart than the environment declares."""
+    """With SET GLOBAL or SET PERSIST, the database differs from the declared settings before or after a restart."""
     failures = {}
     for node in database.nodes:
         changed = list_changed(node.query(QUERY), node.shell.check(node.machine, READ_CONFIGURED))
@@ -33,7 +33,7 @@ def settings_are_those_of_the_file(database: Database) -> None:
 
 @then("no trigger or event of another account acts on the site's schema")
 def only_the_site_writes(database: Database) -> None:
-    """Those of plugins belong to the site's account."""
+    """The triggers and events of plugins belong to the site's account."""
     site = database.site
     schema, account = quote_sql(site.database), quote_sql(f"{site.database_user}@{site.database_clients}")
     sql = (

@@ -1,4 +1,4 @@
-"""Whether the installed software still gets fixes. What cannot be found out is a warning, too."""
+"""Whether the installed software still gets fixes. A check without a result gives a warning, too."""
 
 from collections.abc import Iterator
 from datetime import UTC, date, datetime
@@ -25,13 +25,13 @@ from provisioning.remote.apt import Repository
 from provisioning.remote.findings import Problem
 from provisioning.session import Session
 
-# dpkg writes this file when it installs Apache. An image's own date may be that of a commit, or of a layer on top.
+# dpkg writes this file when it installs Apache. An image's own date may come from a commit or from a later layer.
 APACHE_INSTALLED = ["stat", "-c", "%Y", "/var/lib/dpkg/info/apache2-bin.list"]
 FIRST_IMAGE = date(2014, 1, 1)  # reproducible builds give their files dates before there were images
 
 
 def list_warnings(target: Session, today: date) -> list[Notice]:
-    """Of the ends of support, the age of the site's image, and the source of containerd."""
+    """Warnings about the ends of support, the age of the site's image, and the source of containerd."""
     entries, versions = {entry for entry, _ in PLACES.values()}, {}
     for name, read in list_components(target).items():
         if name in entries:
@@ -67,7 +67,7 @@ def _check_image(target: Session, today: date) -> Iterator[Notice]:
 
 
 def _check_runtime(target: Session) -> Iterator[Notice]:
-    """Debian's own containerd has no source in the file."""
+    """Debian's own containerd has no package source in the environment file."""
     runtime = target.environment.kubernetes.containerd
     if runtime is None:
         return

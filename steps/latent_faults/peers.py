@@ -1,4 +1,4 @@
-"""Whether machines of one role run with the same settings. A drill of one says nothing about a peer that differs."""
+"""Whether machines of one role run with the same settings. A machine's drill says nothing about a differing peer."""
 
 import re
 from collections import Counter
@@ -19,7 +19,7 @@ from steps.assertions import assert_no_failures
 from steps.cluster.nodes import read_kubelet_configuration
 
 Settings = Iterator[tuple[str, str]]  # names start with the program
-# What describes the machine itself, or the cluster at the time when it joined.
+# Settings that describe the machine itself, or the cluster at the time when the machine joined.
 INDIVIDUAL = re.compile(r"kubelet (resolvConf|providerID)|etcd --initial-cluster.*|NDB (NodeId|HostName|Nodegroup)")
 UNSET = "no value"
 NDB_SETTINGS = (
@@ -31,7 +31,7 @@ VRRP_TIMER = re.compile(r"^\s*(advert_int|interval|timeout|fall|rise)\s+(\S+)", 
 
 
 def read_settings(target: Session, cluster: Cluster, machine: Machine) -> Settings:
-    """As the running programs report them; keepalived reports none, so its timers come from its file."""
+    """The settings that the running programs report; keepalived reports none, so its timers come from its file."""
     if machine in target.environment.cluster_machines:
         yield from flatten("kubelet ", read_kubelet_configuration(cluster, machine.name))
     if machine.role is Role.CONTROL_PLANE:
@@ -57,7 +57,7 @@ def flatten(prefix: str, settings: Mapping[str, Any]) -> Settings:
 
 
 def _read_flags(cluster: Cluster, machine: Machine) -> Settings:
-    """Those of a node's static Pods, with a placeholder for its own name and addresses."""
+    """The flags of a node's static Pods, with a placeholder for the node's name and addresses."""
     own = "|".join(re.escape(str(word)) for word in (machine.name, *machine.addresses.values()))
     pods = cluster.core.list_namespaced_pod(
         "kube-system",
@@ -86,7 +86,7 @@ def compare_peers(settings: Mapping[str, Mapping[str, str]]) -> dict[str, list[s
 
 @then("each machine runs with the same settings as the others of its role")
 def peers_are_alike(target: Session, cluster: Cluster) -> None:
-    """A setting that the owner has changed on all of them is no failure."""
+    """A setting that the owner has changed on all machines of a role is no failure."""
     groups = [group for role in Role if len(group := target.environment.with_role(role)) > 1]
     if not groups:
         raise NotApplicable("no two machines have the same role")

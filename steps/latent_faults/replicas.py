@@ -14,7 +14,7 @@ from environments.layout import NAME, NAMESPACE
 from provisioning.actions.site import SiteDeclared, site_pods
 from steps.assertions import assert_no_failures
 
-# What decides where and how a Pod runs. Kubernetes adds other fields to each Pod.
+# The fields that decide where and how a Pod runs. Kubernetes adds other fields to each Pod.
 COMPARED = ("containers", "initContainers", "volumes", "nodeSelector", "affinity", "securityContext", "hostNetwork")
 
 
@@ -39,7 +39,7 @@ def _select_compared(pod: dict[str, Any]) -> dict[str, Any]:
 
 @then("no manual setting, autoscaler or stray Pod acts on the site")
 def nothing_else_acts_on_the_site(cluster: Cluster) -> None:
-    """A build keeps all of these, and a restore would lose them. Other workloads are no concern of this."""
+    """A build keeps such manual changes, but a restore would lose them. Other workloads are not checked."""
     scalers = client.AutoscalingV1Api(cluster.api).list_namespaced_horizontal_pod_autoscaler(
         NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S
     )

@@ -58,7 +58,7 @@ done
 
 @dataclass(frozen=True)
 class DryRun:
-    """With `arguments`, a program only reads its settings. It accepts them if it exits with 0, or `says` this."""
+    """With `arguments`, a program only reads its settings. Exit code 0 or a match of `says` means valid settings."""
 
     arguments: tuple[str, ...]
     says: str = ""
@@ -66,11 +66,11 @@ class DryRun:
 
 # Not keepalived: in Debian 12, its --config-test ends with SIGTERM even for a file that works.
 DRY_RUNS: Mapping[str, DryRun] = {
-    # kubelet has no such option. It takes its lock after it has checked flags and file, and before it does anything.
+    # kubelet has no such option. kubelet takes its lock after checking flags and file, and before any other work.
     "kubelet": DryRun(("--lock-file=/proc/none/lock",), says="unable to acquire file lock"),
     "containerd": DryRun(("config", "dump")),
     "mysqld": DryRun(("--validate-config",)),
-    "ndb_mgmd": DryRun(("--print-full-config",), says="^NodeIdServer="),  # it exits with 1 in any case
+    "ndb_mgmd": DryRun(("--print-full-config",), says="^NodeIdServer="),  # exits with 1 in any case
     "sshd": DryRun(("-t",)),
 }
 
@@ -89,7 +89,7 @@ def build_check_script(unit: Unit) -> str:
 
 
 def build_changes_script(unit: Unit) -> str:
-    """A script that prints the files of a unit, and those in its arguments, that are newer than its process."""
+    """A script that prints the files of a unit, and the files in its arguments, that are newer than its process."""
     named = (word.rpartition("=")[2] for word in unit.command[1:])
     paths = [*unit.files, *(path for path in named if path.endswith((".yaml", ".toml", ".cnf", ".ini")))]
     started = f"systemctl show --timestamp=us+utc --property=ExecMainStartTimestamp --value {unit.name}"
@@ -119,7 +119,7 @@ def check_services(target: Session, machine: Machine, outlook: Outlook) -> Itera
 
 @then("each of their services accepts what it would be started with now")
 def services_would_start(machines: tuple[Machine, ...], target: Session, outlook: Outlook) -> None:
-    """Reads the units' files, also those that systemd has not loaded yet."""
+    """Reads the units' files, also files that systemd has not loaded yet."""
     failures: dict[str, list[str]] = {}
     try:
         in_parallel(machines, lambda one: failures.update({one.name: [*check_services(target, one, outlook)]}))
@@ -138,7 +138,7 @@ def build_boot_script(environment: Environment, machine: Machine) -> str:
 
 @then("each of them would mount its file systems, and has its data on a disk")
 def machines_would_boot(machines: tuple[Machine, ...], target: Session) -> None:
-    """A program keeps running after its files were deleted, or those of a program that it only starts."""
+    """Finds deleted files that running services do not miss yet, but need at the next boot."""
     failures: dict[str, list[str]] = {}
 
     def check(machine: Machine) -> None:

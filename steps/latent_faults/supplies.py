@@ -1,4 +1,4 @@
-"""What runs out or expires. The certificate turns the measurements into warnings, with dates from its history."""
+"""Resources that run out or expire. The certificate turns measurements into warnings, with dates from its history."""
 
 import re
 import ssl
@@ -25,7 +25,7 @@ from steps.cluster.certificates import END_DATES
 from steps.latent_faults.restart import ETCD_FILE
 
 NOTICE = timedelta(days=90)
-ETCD_QUOTA_BYTES = 2 * 2**30  # etcd's default; beyond it, Kubernetes accepts no change
+ETCD_QUOTA_BYTES = 2 * 2**30  # etcd's default; beyond the quota, Kubernetes accepts no change
 NDB_USABLE = 0.95  # of DataMemory; NDB keeps the rest for restarts (MinFreePct)
 CHECKPOINTS_MAX = 2**31  # at this index, the data nodes stop
 INTEGER_BITS = {"tinyint": 8, "smallint": 16, "mediumint": 24, "int": 32, "bigint": 64}
@@ -39,7 +39,7 @@ SELECT table_name, auto_increment, data_type, column_type LIKE '%unsigned%'
 
 
 def measure_machine(target: Session, machine: Machine) -> Iterator[Usage]:
-    """Its file systems, and etcd's quota; raises ActionFailed."""
+    """The usage of the machine's file systems and of etcd's quota; raises ActionFailed."""
     script = f"stat -c 'etcd %s' {ETCD_FILE} 2> /dev/null; {build_disk_script(target.environment, machine)}"
     output, limit = target.shell.check(machine, script, timeout_s=60), 1 - FREE_MIN
     for disk in parse_disks(output):
@@ -74,7 +74,7 @@ def measure_database(database: Database) -> Iterator[Usage]:
 
 
 def measure_checkpoints(database: Database) -> Usage:
-    """The indexes of NDB's global checkpoints, which it never uses again; raises ActionFailed."""
+    """The indexes of NDB's global checkpoints, which NDB never reuses; raises ActionFailed."""
     status = str(database.query("SHOW ENGINE NDB STATUS"))
     epoch = max(map(int, re.findall(r"latest_(?:trans_)?epoch=(\d+)", status)), default=0)
     if not epoch:
@@ -132,7 +132,7 @@ def measure(target: Session, outlook: Outlook) -> list[Usage]:
 
 @then("none of them is used up")
 def nothing_is_used_up(usage: list[Usage]) -> None:
-    """What is only near its end is a warning."""
+    """A resource that is only nearly used up gives a warning."""
     assert_no_failures(
         {
             one.name: failure_unless(one.share < one.limit, f"expected room, found {one.share:.0%} used; {one.remedy}")

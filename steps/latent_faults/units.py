@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-# Prints `unit NAME` and the unit's files, and then those of its variables. Files that only root may read have secrets.
+# Prints `unit NAME` and the unit's files, and then its environment files. Files that only root may read have secrets.
 READ_UNITS = r"""
 for unit in {units}; do
     text=$(systemctl cat $unit.service 2> /dev/null) || continue
@@ -24,7 +24,8 @@ VARIABLE = re.compile(r"\$\{(\w+)\}")
 class Unit:
     """A service: its `command` with the values of its variables, and its `user`.
 
-    `files` are all that these come from. It does not start without the paths in `required`.
+    `files` are the unit files and environment files that define the service. The service does not start without the
+    paths in `required`.
     """
 
     name: str
