@@ -1,1 +1,1 @@
-"""Clients of everything that a target consists of."""
+"""Clients of the components of a target."""

@@ -20,13 +20,13 @@ SESSION_COOKIE = "CF_Authorization"
 PIN = re.compile(r"\b\d{6}\b")
 # Cloudflare does not document its forms. The PIN's field is called `code`; a field without a type takes text.
 PIN_FIELDS = 'input[name="code"], input[name]:not([type])'
-PIN_LIFE_S = 600  # a PIN also ends when another one is requested for its address
+PIN_LIFE_S = 600  # a PIN also expires when a new PIN is requested for the same address
 TIMEOUT_S = 30
 REDIRECTS = 5
 
 
 class LoginError(Exception):
-    """The login returned an unexpected page; the message names it."""
+    """The login returned an unexpected page; the message names the page."""
 
 
 def refuses_token(public: PublicHost, token: ServiceToken) -> bool:
@@ -48,7 +48,7 @@ class InboxClient:
     silence_s: float = 3
 
     def receives(self, address: str) -> bool:
-        """It has the e-mails to every address."""
+        """Always True: the test inbox receives the e-mails to every address."""
         return True
 
     def expect_pin(self, address: str) -> Callable[[float], str | None]:
@@ -96,7 +96,7 @@ def _describe(reply: requests.Response) -> str:
 
 
 def outline_page(page: requests.Response, address: str) -> list[object]:
-    """What a visitor can tell from a page of the login, without the address and the tokens of this one login."""
+    """The visible features of a login page, without the e-mail address and the tokens that differ per login."""
     document = BeautifulSoup(page.text, "html.parser")
     elements = [(tag.name, tag.get("name"), tag.get("class")) for tag in document.select("*")]
     text = re.sub(re.escape(address), "", document.get_text(" ", strip=True), flags=re.IGNORECASE)
@@ -107,7 +107,7 @@ def outline_page(page: requests.Response, address: str) -> list[object]:
 class AccessLogin:
     """One login in one browser session: call `begin`, `request_pin` and `enter_pin` in this order.
 
-    They raise LoginError and requests.RequestException.
+    These methods raise LoginError and requests.RequestException.
     """
 
     public: PublicHost
@@ -126,7 +126,7 @@ class AccessLogin:
         self.page = self._open(where)
 
     def submit_field(self, field_type: str, value: str) -> requests.Response:
-        """Submit the form that has a field of type `field_type`, with `value` in it. Redirects are not followed."""
+        """Submit the form that has a field of type `field_type`, set to `value`. Redirects are not followed."""
         selector = f'input[name][type="{field_type}"]' + (f", {PIN_FIELDS}" if field_type == "text" else "")
         for form in BeautifulSoup(self.page.text, "html.parser").select("form"):
             if wanted := form.select_one(selector):
@@ -137,12 +137,12 @@ class AccessLogin:
         raise LoginError(f"{_describe(self.page)}, without a field of type {field_type}")
 
     def request_pin(self, address: str) -> requests.Response:
-        """Request a PIN for an address; returns the page on which to enter it, to which Access redirects."""
+        """Request a PIN for an address; returns the page with the PIN form, to which Access redirects."""
         *_, self.page = self._follow(self.submit_field("email", address))
         return self.page
 
     def enter_pin(self, pin: str) -> Secret | None:
-        """Enter a PIN; returns the session cookie, or None if the PIN is rejected. You can then enter another one."""
+        """Enter a PIN; returns the session cookie, or None if the PIN is rejected. You can then try another PIN."""
         # With the team's session of an earlier login, the login page would let the browser in whatever the PIN is.
         del self.browser.cookies[SESSION_COOKIE]  # of all hosts, if any
         for reply in self._follow(self.submit_field("text", pin)):

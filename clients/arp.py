@@ -1,4 +1,4 @@
-"""ARP requests for an address, sent by the runner if it is on the same segment, else by machines that are."""
+"""ARP requests for an address, sent by the runner if on the same segment, else by machines on that segment."""
 
 import json
 import re
@@ -31,14 +31,14 @@ LISTEN_S = 0.4  # all replies on one segment arrive within milliseconds of each 
 
 @dataclass(frozen=True)
 class RunnerInterface:
-    """An interface of the runner, and its own address there."""
+    """An interface of the runner, and the runner's address on that interface."""
 
     interface: str
     address: IPv4Address
 
 
 def build_request(mac: bytes, source: IPv4Address, wanted: IPv4Address, reply_to: bytes = b"") -> bytes:
-    """An ARP request for `wanted`, as a broadcast frame from `mac`. Replies go there, or to `reply_to`."""
+    """An ARP request for `wanted`, as a broadcast frame from `mac`. Replies go to `reply_to`, or else to `mac`."""
     body = BODY.pack(1, 0x0800, 6, 4, REQUEST, reply_to or mac, source.packed, bytes(6), wanted.packed)
     return HEADER.pack(BROADCAST, mac, ETHERTYPE_ARP) + body
 
@@ -52,7 +52,7 @@ def parse_reply(frame: bytes, wanted: IPv4Address) -> str | None:
 
 
 def parse_arping(text: str) -> set[str]:
-    """The MAC addresses in the output of arping, whichever implementation it is."""
+    """The MAC addresses in the output of any implementation of arping."""
     return {mac.lower() for mac in re.findall(r"[0-9A-Fa-f]{2}(?::[0-9A-Fa-f]{2}){5}", text)}
 
 
@@ -78,8 +78,8 @@ def find_segment(address: IPv4Address) -> RunnerInterface | None:
 def send_requests(segment: RunnerInterface, wanted: IPv4Address, rounds: int, *, aside: bool = False) -> list[str]:
     """The MAC address of every reply to `rounds` requests; raises PermissionError without CAP_NET_RAW.
 
-    Each reply changes where this computer sends its visitors' requests, unless it is asked for `aside`: then it goes to
-    a MAC address that only this socket listens to. Such a request has no sender address, so its receivers learn none.
+    Each reply updates the runner's ARP cache, and so changes where the runner sends visitors' requests. With `aside`,
+    replies go to a MAC address that only this socket listens to, and requests have no sender IP address to cache.
     """
     heard = []
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE_ARP)) as wire:
@@ -111,7 +111,7 @@ def find_owners(wanted: IPv4Address, shell: Shell, machines: Iterable[Machine], 
     """
     if segment := find_segment(wanted):
         try:
-            # Some networks, such as Wi-Fi, deliver no frames for another address.
+            # Some networks, such as Wi-Fi, deliver no frames for a second MAC address.
             return set(send_requests(segment, wanted, rounds, aside=True) or send_requests(segment, wanted, 2))
         except PermissionError:
             pass  # the runner has no root rights: the machines are on the segment too
@@ -123,7 +123,7 @@ def find_owners(wanted: IPv4Address, shell: Shell, machines: Iterable[Machine], 
             return shell.run(machine, script)
         return None
 
-    # A machine does not reply to its own request: another one has to send it as well.
+    # A machine does not reply to its own request: a second machine must send the request as well.
     with ThreadPoolExecutor() as pool:
         results = [result for result in pool.map(send_from, machines) if result and result.exit_code != 9]
     if not results:

@@ -1,4 +1,4 @@
-"""Which certificate a management controller may have. From the factory, it is self-signed and has another name."""
+"""Verifies the certificate of a BMC. A factory certificate is self-signed and does not match the host name."""
 
 import re
 import ssl
@@ -35,7 +35,7 @@ class _Adapter(HTTPAdapter):
 
 
 def send_verified(bmc: Bmc, pinned: str | None, method: str, url: str, **options: Any) -> requests.Response:
-    """Send one request, if the certificate has the fingerprint `pinned`, or else a CA. Raises RequestException."""
+    """Send one request; verify the certificate by the fingerprint `pinned`, else by a CA. Raises RequestException."""
     with requests.Session() as session:
         session.mount("https://", _Adapter(pinned))
         verify = False if pinned else bmc.ca or True
@@ -43,7 +43,7 @@ def send_verified(bmc: Bmc, pinned: str | None, method: str, url: str, **options
 
 
 def read_fingerprint(bmc: Bmc, timeout_s: float) -> str:
-    """The SHA-256 of the certificate that the controller shows; empty if it shows none. Sends no password."""
+    """The SHA-256 of the controller's certificate; empty if no certificate can be read. Sends no password."""
     address = (bmc.url.host or "").strip("[]"), bmc.url.port or 443
     try:
         return _digest(ssl.get_server_certificate(address, timeout=timeout_s))
@@ -52,13 +52,13 @@ def read_fingerprint(bmc: Bmc, timeout_s: float) -> str:
 
 
 def is_in_file(bmc: Bmc, fingerprint: str) -> bool:
-    """Whether `ca` has the very certificate with this fingerprint, and so pins it."""
+    """Whether the file `ca` contains the certificate with this fingerprint, which then counts as pinned."""
     text = Path(bmc.ca).read_text(errors="replace") if bmc.ca and not bmc.fingerprint else ""
     return fingerprint in map(_digest, CERTIFICATE.findall(text))
 
 
 def explain_distrust(bmc: Bmc, error: Exception, seen: str) -> str:
-    """Why the certificate with the fingerprint `seen` was refused, and the line that accepts it."""
+    """Why the certificate with the fingerprint `seen` was refused, and the setting that accepts the certificate."""
     if bmc.fingerprint:
         why = "it has another fingerprint"
     elif re.search("mismatch|doesn't match", str(error)):

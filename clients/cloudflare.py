@@ -28,8 +28,8 @@ RETRIES = 4  # the library retries 429, 5xx and cut connections with growing pau
 # Paths of the administration. /wp-admin includes everything below it, also admin-ajax.php: `provisioning.edge.forms`
 # makes the exceptions.
 PROTECTED = ("wp-admin", "wp-login.php")
-# For cloudflared's connections to the site, in seconds. cloudflared reuses connections, and a request fails on one that
-# the site has closed. So idle connections are closed before Apache does it, which is after 5 s.
+# For cloudflared's connections to the site, in seconds. cloudflared reuses connections, and a request fails on a
+# connection that the site has closed. So cloudflared must close idle connections before Apache does, after 5 s.
 ORIGIN_TIMEOUTS = {"connect_timeout": 10, "keep_alive_timeout": 2}
 PERMISSION_DENIED = (401, 403)
 ACCESS_DISABLED = "access.api.error.not_enabled"  # with status 403, until the account has a Zero Trust organization
@@ -50,7 +50,7 @@ class Permission(Enum):
 
 @dataclass(frozen=True)
 class Tunnel:
-    """A tunnel of the account; `connected`: a cloudflared serves it."""
+    """A tunnel of the account; `connected`: a cloudflared serves the tunnel."""
 
     id: str
     name: str
@@ -89,7 +89,7 @@ class Record:
 
     @property
     def is_published(self) -> bool:
-        """Whether Cloudflare's name servers know it by now. A time in the future only shows that clocks differ."""
+        """Whether Cloudflare's name servers serve the record yet. A future `created_on` only shows clock skew."""
         return self.created_on is None or not timedelta() <= datetime.now(UTC) - self.created_on < PUBLISHED_AFTER
 
 
@@ -97,7 +97,7 @@ class Record:
 class ServiceToken:
     """A token that a program sends instead of logging in. Cloudflare returns the secret only once, at its creation.
 
-    `expires_at` is in ISO 8601, or empty if it is unknown.
+    `expires_at` is in ISO 8601, or empty if unknown.
     """
 
     id: str
@@ -121,14 +121,14 @@ class ServiceToken:
 
     @property
     def is_short_lived(self) -> bool:
-        """Whether it has the declared duration; tokens of earlier versions are valid for a year."""
+        """Whether the token has the declared duration; tokens of earlier versions are valid for a year."""
         with suppress(ValueError):
             return parse_duration_s(self.duration) == parse_duration_s(TOKEN_DURATION)
         return False
 
     @property
     def is_fresh(self) -> bool:
-        """Whether it stays valid for longer than any run."""
+        """Whether the token stays valid for longer than any run."""
         return bool(self.expires_at) and datetime.fromisoformat(self.expires_at) - datetime.now(UTC) > RENEW_BEFORE
 
     @property
@@ -139,7 +139,7 @@ class ServiceToken:
 
 @dataclass(frozen=True)
 class Policy:
-    """An Access policy: its decision applies if one rule of `include` matches."""
+    """An Access policy: `decision` applies if any rule of `include` matches."""
 
     name: str
     decision: str
@@ -162,7 +162,7 @@ class Application:
 class Account:
     """One environment's objects in an account. Every method raises ActionFailed, which names the missing permission.
 
-    Reads and replacements are retried, creations are not: after an interrupted one, the next run looks whether the
+    Reads and updates are retried, creations are not: after an interrupted creation, the next run checks whether the
     object exists.
     """
 
@@ -235,7 +235,7 @@ class Account:
         return created
 
     def _set(self, select: Callable[[Cloudflare], Any], id_: str, **fields: Any) -> str:
-        """Replace the object with the id `id_`, or create one if that is empty; returns its id.
+        """Replace the object with the id `id_`, or create an object if `id_` is empty; returns the id.
 
         `select` returns the part of the API that has such objects.
         """
@@ -263,7 +263,7 @@ class Account:
             self._client.zero_trust.tunnels.cloudflared.edit(tunnel.id, account_id=self._id, name=self.environment.tag)
 
     def forget_connections(self, tunnel: Tunnel) -> None:
-        """Remove a tunnel's connections; Cloudflare keeps lost ones for minutes. A running cloudflared reconnects."""
+        """Remove a tunnel's connections; Cloudflare keeps lost connections for minutes. Live connectors reconnect."""
         with self._convert_errors("remove a tunnel's connections", Permission.TUNNEL):
             self._client.zero_trust.tunnels.cloudflared.connections.delete(tunnel.id, account_id=self._id)
 
@@ -273,7 +273,7 @@ class Account:
             self._client.zero_trust.tunnels.cloudflared.delete(tunnel.id, account_id=self._id)
 
     def make_tunnel(self) -> Tunnel:
-        """Create a tunnel with this target's name; Cloudflare stores its configuration."""
+        """Create a tunnel with this target's name; Cloudflare stores the tunnel's configuration."""
         with self._convert_errors("make a tunnel", Permission.TUNNEL):
             created = self._create(
                 lambda client: client.zero_trust.tunnels.cloudflared.create(
@@ -291,7 +291,7 @@ class Account:
             return token
 
     def ingress(self, tunnel: Tunnel) -> list[IngressRule]:
-        """The tunnel's rules; the first one that matches a request applies."""
+        """The tunnel's rules; the first rule that matches a request applies."""
         with self._convert_errors("read the tunnel's rules", Permission.TUNNEL):
             found = self._client.zero_trust.tunnels.cloudflared.configurations.get(tunnel.id, account_id=self._id)
             rules = (found.config.ingress if found and found.config else None) or []
@@ -318,7 +318,7 @@ class Account:
     # -- the DNS record
 
     def records(self) -> list[Record]:
-        """All DNS records that lead from the public host somewhere; not those for e-mail, for example."""
+        """The A, AAAA and CNAME records of the public host; no other types, such as records for e-mail."""
         with self._convert_errors("list DNS records", Permission.DNS):
             found = self._client.dns.records.list(zone_id=self.edge.zone_id, name={"exact": self.edge.public_host})
             return [
@@ -328,7 +328,7 @@ class Account:
             ]
 
     def hosts_of(self, tunnel: Tunnel) -> dict[str, str]:
-        """The ids of all DNS records that lead to a tunnel, by host; former public hosts have one, too."""
+        """The ids of all DNS records that point to a tunnel, by host; includes former public hosts."""
         with self._convert_errors("list DNS records", Permission.DNS):
             found = self._client.dns.records.list(zone_id=self.edge.zone_id, content={"exact": tunnel.target})
             return {str(r.name): _get_id(r) for r in found if r.content == tunnel.target}
@@ -375,7 +375,7 @@ class Account:
             return {str(provider.type): _get_id(provider) for provider in found}
 
     def set_provider(self, kind: str, name: str, config: dict[str, str], id_: str = "") -> str:
-        """Create an identity provider, or replace the one with the id `id_`; returns the id."""
+        """Create an identity provider, or replace the provider with the id `id_`; returns the id."""
         fields = {"account_id": self._id, "type": kind, "name": name, "config": config}
         with self._convert_errors(f"set the identity provider {kind}", Permission.ACCESS):
             return self._set(lambda client: client.zero_trust.identity_providers, id_, **fields)
@@ -392,7 +392,7 @@ class Account:
             }
 
     def set_policy(self, policy: Policy) -> str:
-        """Create a policy, or replace the one with its id; returns the id."""
+        """Create a policy, or replace the policy with the same id; returns the id."""
         fields: dict[str, Any] = {
             "account_id": self._id,
             "name": policy.name,
@@ -413,11 +413,11 @@ class Account:
         return find_own(self.environment, {each.name: each for each in self.applications()}, name)
 
     def applications_over(self, host: str) -> list[Application]:
-        """All applications that protect a path of `host`, including those that haproof did not create."""
+        """All applications that protect a path of `host`, even if haproof did not create the application."""
         return [each for each in self.applications() if any(uri.partition("/")[0] == host for uri in each.uris)]
 
     def set_application(self, application: Application) -> None:
-        """Create an application, or replace the one with its id."""
+        """Create an application, or replace the application with the same id."""
         fields: dict[str, Any] = {
             "account_id": self._id,
             "type": "self_hosted",
@@ -434,7 +434,7 @@ class Account:
             self._set(lambda client: client.zero_trust.access.applications, application.id, **fields)
 
     def delete_access(self, kind: str, id_: str) -> None:
-        """Delete one of `applications`, `policies`, `service_tokens` or `identity_providers`."""
+        """Delete an Access object; `kind` is `applications`, `policies`, `service_tokens` or `identity_providers`."""
         zero_trust = self._client.zero_trust
         resource: Any = zero_trust if kind == "identity_providers" else zero_trust.access
         with self._convert_errors(f"delete one of the {kind.replace('_', ' ')}", Permission.ACCESS):
@@ -451,7 +451,7 @@ class Account:
         return find_own(self.environment, found, name)
 
     def make_service_token(self, name: str) -> ServiceToken:
-        """Create a service token; if the name exists, its secret is replaced, as it cannot be read again."""
+        """Create a service token; if the name exists, rotate that token's secret, which cannot be read again."""
         existing = self.service_token(name)
         with self._convert_errors(f"make the service token {name}", Permission.ACCESS):
             created: Any
@@ -468,7 +468,7 @@ class Account:
             )
 
     def renew_service_token(self, token: ServiceToken, name: str) -> ServiceToken:
-        """Extend a token to TOKEN_DURATION from now; it keeps its secret."""
+        """Extend a token to TOKEN_DURATION from now; the secret does not change."""
         with self._convert_errors(f"renew the service token {name}", Permission.ACCESS):
             tokens: Any = self._client.zero_trust.access.service_tokens
             if not token.is_short_lived:
@@ -478,7 +478,7 @@ class Account:
 
 
 def find_own(environment: Environment, by_name: Mapping[str, Item], name: str) -> Item | None:
-    """The target's object `name`, also under the name that earlier versions gave it."""
+    """The target's object `name`, also if the object has the name that earlier versions used."""
     return by_name.get(name) or by_name.get(name.replace(environment.tag, environment.former_tag))
 
 
@@ -490,7 +490,7 @@ def _describe_error(error: cloudflare.APIStatusError) -> str:
 
 
 def _get_id(created: Any) -> str:
-    """The id in a response; raises ValueError if it has none."""
+    """The id in a response; raises ValueError if the id is missing."""
     if not getattr(created, "id", None):
         raise ValueError("an object has no id")
     return str(created.id)

@@ -1,4 +1,4 @@
-"""Puts what a build's commands have written on the machine's disks, before the next command can rely on it."""
+"""Flushes the writes of each build command to the machine's disks, before the next command relies on the data."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,7 +7,7 @@ from common.parallel import CHANGING
 
 # Local file systems only: a plain `sync` would also wait for an NFS server that is down.
 SYNC = r"sync -f / $(findmnt -rn -t ext4,xfs,btrfs -O rw -o FSROOT,TARGET | grep -oP '^/ \K[^\\]*$')"
-SYNC_TIMEOUT_S = 300  # for gigabytes on a hard disk; it is added to the timeout of the command
+SYNC_TIMEOUT_S = 300  # for gigabytes on a hard disk; added to the timeout of the command
 EX_IOERR = 74
 
 
@@ -22,10 +22,10 @@ def changing() -> Iterator[None]:
 
 
 def make_durable(script: str) -> str:
-    """A script that runs `script`, and succeeds only if its changes are on disk.
+    """A script that runs `script`, and succeeds only if the changes are on disk.
 
-    It also syncs twice a second meanwhile. kubeadm syncs nothing, and lets other nodes depend on files that it wrote
-    some seconds before, such as those of a new member of etcd.
+    The script also syncs twice a second while `script` runs. kubeadm syncs nothing, and lets other nodes depend on
+    files written a few seconds before, such as the files of a new etcd member.
     """
     return f"""while sleep 0.5 && kill -0 $$; do {SYNC}; done > /dev/null 2>&1 &
 (

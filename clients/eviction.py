@@ -1,6 +1,6 @@
-"""Which Pods a drain evicts, and which make it refuse. Builds and drills share this rule.
+"""Which Pods a drain evicts, and which Pods block a drain. Builds and drills share this rule.
 
-It is that of `kubectl drain --ignore-daemonsets --delete-emptydir-data`.
+The rule is the same as in `kubectl drain --ignore-daemonsets --delete-emptydir-data`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,7 +11,7 @@ Pod = Mapping[str, Any]  # as in the API's JSON
 
 
 def must_leave(pod: Pod) -> bool:
-    """Whether a drain waits for a Pod: it is not static, not finished, and not that of a DaemonSet."""
+    """Whether a drain waits for a Pod: true unless the Pod is static, finished, or owned by a DaemonSet."""
     return (
         MIRROR not in (pod["metadata"].get("annotations") or {})
         and not any(owner["kind"] in ("DaemonSet", "Node") for owner in _list_owners(pod))
@@ -20,7 +20,7 @@ def must_leave(pod: Pod) -> bool:
 
 
 def list_refusals(pods: Iterable[Pod]) -> list[str]:
-    """A line for each Pod that an eviction would end for good. While there is one, a drain evicts nothing."""
+    """A line for each Pod that nothing would replace. While such a Pod exists, a drain evicts nothing."""
     return [
         f"the Pod {pod['metadata']['namespace']}/{pod['metadata']['name']} has no controller, "
         "so nothing would replace it"

@@ -31,7 +31,7 @@ class MailboxError(Exception):
 
 
 def read_pin(raw: bytes, address: str, host: str) -> str | None:
-    """The PIN in an e-mail, if Cloudflare has recently sent it to `address` for a login at `host`."""
+    """The PIN in an e-mail, if Cloudflare has recently sent the e-mail to `address` for a login at `host`."""
     try:
         message = email.message_from_bytes(raw, policy=email.policy.default)
         sender = parseaddr(str(message.get("From", "")))[1].lower().rpartition("@")[2]
@@ -147,7 +147,7 @@ class ImapMailbox:
                         "(many providers require an app password)"
                     )
                 yield server
-        # Without their causes: a traceback through imaplib would show the password.
+        # No exception chaining: a traceback through imaplib would show the password.
         except ssl.SSLCertVerificationError as error:
             raise MailboxError(f"{where} is not trusted ({error.verify_message}); check edge.imap.ca") from None
         except (OSError, imaplib.IMAP4.error) as error:

@@ -1,4 +1,4 @@
-"""Turns a kubeconfig into connections to its API. No copy of a key stays on the disk."""
+"""Turns a kubeconfig into connections to the Kubernetes API. No copy of a key stays on the disk."""
 
 import logging
 import os
@@ -23,10 +23,10 @@ PLUGIN_FAILED, QUOTED_MAX = "exec: process returned", 300
 
 
 def load_login(file: Path, context: str | None, folder: Path) -> tuple[client.Configuration, ssl.SSLContext, str]:
-    """The settings, a TLS context with the keys, and the last words of a login command that has failed.
+    """The settings, a TLS context with the keys, and the end of the error output of a failed exec plugin.
 
-    The library writes embedded keys to files, which are in the private `folder` until they are loaded. Raises OSError,
-    and the library's errors.
+    The library writes embedded keys to files, which stay in the private `folder` until the keys are loaded. Raises
+    OSError, and the library's errors.
     """
     settings = client.Configuration()
     with _LOADING, TemporaryDirectory(dir=folder) as private, _record_errors() as errors:
@@ -47,7 +47,7 @@ def load_login(file: Path, context: str | None, folder: Path) -> tuple[client.Co
 
 @contextmanager
 def _record_errors() -> Iterator[list[logging.LogRecord]]:
-    """The library only logs the failure of a login command, and goes on without a login."""
+    """Collect log records: the library only logs the failure of an exec plugin, and continues without credentials."""
     handler = BufferingHandler(capacity=1000)
     logging.getLogger().addHandler(handler)
     try:
@@ -57,7 +57,7 @@ def _record_errors() -> Iterator[list[logging.LogRecord]]:
 
 
 def create_pool(settings: client.Configuration, tls: ssl.SSLContext, proxy_url: str) -> urllib3.PoolManager:
-    """Connections to the API; raises ValueError for a proxy that is not one for HTTP."""
+    """Connections to the API; raises ValueError for a proxy that is not an HTTP proxy."""
     options: dict[str, Any] = {"ssl_context": share_between_threads(tls), "cert_reqs": tls.verify_mode, "maxsize": 8}
     if settings.tls_server_name and settings.host.startswith("https:"):
         options["server_hostname"] = settings.tls_server_name

@@ -1,4 +1,4 @@
-"""When a request to the API of Kubernetes is repeated: as its API conventions say, and as client-go does."""
+"""Retries of requests to the Kubernetes API, following the Kubernetes API conventions and client-go."""
 
 import sys
 import threading
@@ -11,7 +11,7 @@ from urllib3.exceptions import ProtocolError
 
 from common.text import escape_line
 
-TOO_MANY_REQUESTS = 429  # the API has not looked at the request, so even a change can be repeated
+TOO_MANY_REQUESTS = 429  # the API has not processed the request, so even a write can be retried
 TEMPORARY = (TOO_MANY_REQUESTS, 500, 503, 504)
 REPEAT_MAX_S = 15.0
 FIRST_PAUSE_S, PAUSE_MAX_S = 0.25, 4.0
@@ -19,9 +19,9 @@ SILENT_MAX_S = 3.0
 
 
 def repeat_request(request: Callable[[], BaseHTTPResponse], *, is_read: bool, timeout_s: float) -> BaseHTTPResponse:
-    """The first response that is not a temporary failure, or the last one. Raises the errors of `request`.
+    """The first response that is not a temporary failure, or else the last response. Raises the errors of `request`.
 
-    No attempt starts later than `timeout_s`, or REPEAT_MAX_S, after the first.
+    No attempt starts later than `timeout_s`, or REPEAT_MAX_S, after the first attempt.
     """
     statuses, errors = (TEMPORARY, (ProtocolError,)) if is_read else ((TOO_MANY_REQUESTS,), ())
     retrying = Retrying(

@@ -1,4 +1,4 @@
-"""Reads a cluster with the owner's kubeconfig, whatever its kind of login. Only a `ClusterWriter` changes it."""
+"""Reads a cluster with the owner's kubeconfig, with any authentication method. Only `ClusterWriter` makes changes."""
 
 import json
 import os
@@ -25,7 +25,7 @@ from clients.kube_retry import announcing_delay, repeat_request
 
 Item = dict[str, Any]  # an object of the API, as JSON
 SYSTEM_NAMESPACE = "/api/v1/namespaces/kube-system"
-NO_FILE = "File does not exist: "  # the library's words
+NO_FILE = "File does not exist: "  # the library's error message
 REQUIRED = ("nodes", "pods", "services", "deployments", "statefulsets", "daemonsets")
 RESOURCE_PATH = re.compile(r"/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/[^/]+(?=/))?/([^/?]+)(/[^/?]+)?(/[^/?]+)?")
 RIGHTS = (
@@ -36,7 +36,7 @@ PARSE_ERRORS = (config.ConfigException, yaml.YAMLError, LookupError, TypeError, 
 
 
 class ClusterUnreadable(OSError):
-    """The kubeconfig cannot be used, or the API does not respond or refuses; `status` is that of a refusal."""
+    """The kubeconfig cannot be used, or the API does not respond or refuses; `status` is a refusal's HTTP code."""
 
     def __init__(self, message: str, status: int = 0) -> None:
         super().__init__(message)
@@ -47,7 +47,7 @@ class ClusterUnreadable(OSError):
 class ClusterReader:
     """A client of the API. Keys from the kubeconfig pass through the private `folder`, instead of /tmp.
 
-    With `repeats`, it repeats temporary failures, and says what it waits for. A measurement must see each failure.
+    With `repeats`, the client retries temporary failures and reports slow requests. Measurements must see all failures.
     """
 
     kubeconfig: Path
@@ -67,7 +67,7 @@ class ClusterReader:
             raise
         except OSError as error:
             raise ClusterUnreadable(f"{error.filename or self.kubeconfig} cannot be read ({error.strerror})") from None
-        except PARSE_ERRORS as error:  # their messages may quote a key
+        except PARSE_ERRORS as error:  # messages of these errors may quote a key
             if str(error).startswith(NO_FILE):
                 raise ClusterUnreadable(f"it names {str(error).removeprefix(NO_FILE)}, which does not exist") from None
             wanted = f"the context {self.context}" if self.context else "a current context"
@@ -83,7 +83,7 @@ class ClusterReader:
             raise ClusterUnreadable("its proxy-url cannot be used; expected one with http:// or https://") from None
 
     def _require_file(self) -> None:
-        """The library takes a missing file for an empty one."""
+        """Raise OSError unless the kubeconfig is one readable file: the library treats a missing file as empty."""
         if os.pathsep in str(self.kubeconfig):
             merge = "KUBECONFIG=FILE:FILE kubectl config view --flatten > NEW"
             raise ClusterUnreadable(f"expected one file, without `{os.pathsep}` in its path; to merge several: {merge}")
@@ -110,12 +110,12 @@ class ClusterReader:
 
     @cached_property
     def context_name(self) -> str:
-        """`context`, or else the file's current one; empty if the file cannot be read."""
+        """`context`, or else the file's current context; empty if the file cannot be read."""
         return self.context or self._read_entries("context")[1]
 
     @property
     def server(self) -> str:
-        """The address of the API, without a login; raises ClusterUnreadable."""
+        """The address of the API, without credentials; raises ClusterUnreadable."""
         return re.sub(r"(?<=//).*@", "", str(self._api[0].host))
 
     def read(self, path: str) -> Item:
@@ -186,7 +186,7 @@ class ClusterReader:
 
 
 def _name_right(method: str, path: str) -> str:
-    """The verb and the resource of a request, as a role has them. For what each command reads, all of that."""
+    """The verb and the resource of a request, in RBAC terms; all of RIGHTS for a request that every command needs."""
     resource, name, subresource = match.groups("") if (match := RESOURCE_PATH.match(path)) else (path, "", "")
     verb = {"GET": "get" if name else "list", "POST": "create"}.get(method, method.lower())
     is_required = path == SYSTEM_NAMESPACE or (verb == "list" and resource in REQUIRED)
@@ -194,14 +194,14 @@ def _name_right(method: str, path: str) -> str:
 
 
 def _drop_managed_fields(item: Item) -> Item:
-    """They are half of each object."""
+    """Remove `managedFields`, which makes up half of each object."""
     item.pop("managedFields", None)
     return item
 
 
 class ClusterWriter(ClusterReader):
-    """For a drain."""
+    """A client that can also change objects, for a drain."""
 
     def send(self, method: str, path: str, content: Item) -> Item:
-        """POST an object, or PATCH one by a merge; raises ClusterUnreadable."""
+        """POST an object, or PATCH an object with a JSON merge patch; raises ClusterUnreadable."""
         return self._request(method, path, content)

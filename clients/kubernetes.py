@@ -26,8 +26,8 @@ from environments.model import Environment
 from environments.roles import Role
 
 FIELD_MANAGER = "haproof"
-CONTROLLER_MANAGER = "kube-controller-manager"  # the name of its lease, its label and its field manager
-# Field managers of Kubernetes, MetalLB and haproof. Settings of any other were added manually.
+CONTROLLER_MANAGER = "kube-controller-manager"  # also the name of the lease, the label and the field manager
+# Field managers of Kubernetes, MetalLB and haproof. Settings of any other field manager were added manually.
 CONTROLLERS = {"kube-apiserver", CONTROLLER_MANAGER, "controller", "speaker", "MetalLB", FIELD_MANAGER}
 REQUEST_TIMEOUT_S = 30
 FIELDS_NAMED_MAX = 3  # for each object, in the line that says what would change
@@ -37,7 +37,7 @@ _ABSENT = object()
 
 
 class LeanApiClient(client.ApiClient):  # type: ignore[misc]
-    """Version 30 of the client creates a Configuration for each object of a response, which takes most of its time."""
+    """Version 30 of the client creates a Configuration for each object of a response, which dominates parsing time."""
 
     _of_objects = client.Configuration()
 
@@ -62,12 +62,12 @@ class Cluster:
     def kubeconfig(self) -> dict[str, Any]:
         """The administrator's kubeconfig, read from a control-plane node and saved in the state folder.
 
-        Only the machines can resolve the endpoint's name, so its address replaces it.
+        Only the machines can resolve the endpoint's name, so the endpoint's address replaces the name.
         Raises ActionFailed.
         """
         document: dict[str, Any] = yaml.safe_load(self._read_kubeconfig())
         for cluster in document["clusters"]:
-            # From the kubeconfig, not the environment: they differ until a build has moved the endpoint.
+            # From the kubeconfig, not the environment: the two addresses differ until a build has moved the endpoint.
             host = str(urlsplit(cluster["cluster"]["server"]).hostname)
             machine = next((machine for machine in self.environment.machines if machine.name == host), None)
             cluster["cluster"]["server"] = f"https://{self.environment.address(machine) if machine else host}:6443"
@@ -133,13 +133,13 @@ class Cluster:
         return lines
 
     def list_manual_settings(self, documents: list[dict[str, Any]]) -> list[str]:
-        """Settings that were added manually to objects of `documents`, a line each; `apply` keeps them."""
+        """Settings that were added manually to objects of `documents`, a line each; `apply` keeps such settings."""
         lines, dynamic = [], self.dynamic
         for document in documents:
             try:
                 live = read_live(dynamic, document)
             except (ResourceNotFoundError, NotFoundError):
-                continue  # a build creates it
+                continue  # a build creates the object
             except DynamicApiError as error:
                 lines.append(f"{describe(document)}: unknown, it could not be read (HTTP {error.status})")
                 continue
@@ -164,7 +164,7 @@ class Cluster:
 def with_files(kubeconfig: dict[str, Any], folder: Path) -> dict[str, Any]:
     """The same kubeconfig, with certificates and key in private files in `folder`.
 
-    The client library would write them to /tmp, where a killed process leaves the administrator's key behind.
+    The client library would write these files to /tmp, where a killed process leaves the administrator's key behind.
     """
     document = copy.deepcopy(kubeconfig)
     entries = [entry["cluster"] for entry in document["clusters"]] + [entry["user"] for entry in document["users"]]
@@ -214,9 +214,9 @@ def apply_one(dynamic: DynamicClient, document: dict[str, Any], *, dry_run: bool
 
 
 def preview(dynamic: DynamicClient, document: dict[str, Any], current: dict[str, Any]) -> dict[str, Any]:
-    """What applying `document` would make of `current`; raises DynamicApiError if the API rejects it.
+    """What applying `document` would make of `current`; raises DynamicApiError if the API rejects the document.
 
-    A dry run fails while a webhook cannot be reached. That is no difference, so the declared values are compared.
+    A dry run fails while a webhook is unreachable. Such a failure is not drift, so the declared values are compared.
     """
     try:
         return apply_one(dynamic, document, dry_run=True)
@@ -248,7 +248,7 @@ def remove_server_fields(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def read_defaults(dynamic: DynamicClient, document: dict[str, Any]) -> dict[str, Any]:
-    """`document` with the API server's defaults, from a dry run under another name; empty if the API rejects that."""
+    """`document` with the API server's defaults, from a dry run under another name; empty if the dry run fails."""
     metadata = {**document["metadata"], "name": f"{document['metadata']['name']}-defaults"}
     try:
         return apply_one(dynamic, {**document, "metadata": metadata}, dry_run=True)
@@ -261,7 +261,7 @@ def find_manual_settings(
 ) -> list[str]:
     """Settings of a `live` object that neither `document` nor a controller set, with their field manager.
 
-    Values equal to those in `defaults` are ignored: the API server assigns its defaults to the field manager of
+    Values that match `defaults` are ignored: the API server assigns its defaults to the field manager of
     the request, such as a `kubectl patch` that restores a probe.
     """
     specs = [each.get("spec") for each in (document, live, defaults or {})]
@@ -270,7 +270,7 @@ def find_manual_settings(
         for entry in live["metadata"].get("managedFields") or []
         if entry["manager"] not in CONTROLLERS and not entry.get("subresource")
         for path in undeclared(entry.get("fieldsV1", {}).get("f:spec", {}), *specs)
-        if "annotations" not in path  # such as the one of `kubectl rollout restart`
+        if "annotations" not in path  # such as the annotation of `kubectl rollout restart`
     ]
 
 
@@ -309,13 +309,13 @@ def changed_fields(current: Any, wanted: Any, path: str = "") -> list[str]:
 
 
 def unready_nodes(nodes: list[Any], names: set[str]) -> dict[str, str]:
-    """Those of `names` that are not Ready, with their Ready condition."""
+    """The nodes in `names` that are not Ready, with the Ready condition of each node."""
     conditions = {node.metadata.name: ready_condition(node) for node in nodes}
     return {name: conditions.get(name, "absent") for name in sorted(names) if conditions.get(name) != "True"}
 
 
 def nodes_under_pressure(nodes: list[Any], names: set[str]) -> dict[str, str]:
-    """Those of `names` that take no Pods because of disk, memory or PID pressure, with these conditions."""
+    """The nodes in `names` that accept no Pods because of disk, memory or PID pressure, with these conditions."""
     pressures = {}
     for node in nodes:
         reasons = [c.type for c in node.status.conditions or [] if c.type.endswith("Pressure") and c.status == "True"]

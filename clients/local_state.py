@@ -1,6 +1,6 @@
 """Files about each target, on the runner.
 
-All can be recreated, except those about injected faults: the journal, and the healer's report.
+All files can be recreated, except the files about injected faults: the journal, and the healer's report.
 """
 
 import hashlib
@@ -28,18 +28,18 @@ def base() -> Path:
 
 
 class EnvironmentLocked(CommandError):
-    """Another run has locked the environment; the message names it."""
+    """Another run has locked the environment; the message names that run."""
 
 
 class StateTooNew(ActionFailed):
-    """A later version has used the folder."""
+    """A later version of haproof has used the state folder."""
 
 
 @dataclass(frozen=True)
 class LockHolder:
-    """The process that has locked an environment: from which folder it runs, for what, and since when (ISO 8601).
+    """The process that has locked an environment: working directory, activity, and start of the lock (ISO 8601).
 
-    `owner` is its user and host. `lock_file` identifies the file in its state folder that it has locked.
+    `owner` is the user and host of the process. `lock_file` identifies the locked file in the process's state folder.
     """
 
     pid: int
@@ -55,15 +55,15 @@ class LockHolder:
 
 @dataclass(frozen=True)
 class State:
-    """The folder of one target under the XDG state folder, named by its id."""
+    """The folder of one target under the XDG state folder, named by the target's id."""
 
     folder: Path
 
     @classmethod
     def of(cls, identity: str, *, former: str | None = None) -> "State":
-        """The state of the target with this id; creates its folder, which only its owner can read.
+        """The state of the target with this id; creates the folder, which only this user can read.
 
-        `former`: the folder's name in an earlier version; its files are copied to the new folder. Raises StateTooNew.
+        `former`: the folder's name in an earlier version; the old files are copied over. Raises StateTooNew.
         """
         folder = base() / identity
         if former and not folder.exists() and (base() / former).is_dir():
@@ -87,7 +87,7 @@ class State:
 
     @staticmethod
     def keep_identity(place: str, identity: str) -> None:
-        """Save the id for `identity_at`; an empty one removes it."""
+        """Save the id for `identity_at`; an empty `identity` clears the saved id."""
         file = base() / "places" / place
         file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         file.write_text(identity)
@@ -140,9 +140,9 @@ class State:
     def locked(self, doing: str) -> Iterator[LockHolder]:
         """Lock the target against other runs that use this folder; raises EnvironmentLocked, which names such a run.
 
-        `Session.locked` also locks it against other users and computers. See also `repeating_lost_interrupts`.
+        `Session.locked` also locks the target against other users and computers. See also `repeating_lost_interrupts`.
         """
-        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)  # it may have been deleted since
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)  # the folder may have been deleted meanwhile
         with (self.folder / "lock").open("a+") as lock:
             try:
                 flock(lock, LOCK_EX | LOCK_NB)
@@ -178,12 +178,12 @@ def describe_user() -> str:
 
 
 def hash_with_boot_id(text: str) -> str:
-    """A short digest that differs on another computer, and after a reboot of this one."""
+    """A short digest that differs on another computer, and after a reboot of this computer."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text()
     return hashlib.sha256(f"{boot}{text}".encode()).hexdigest()[:12]
 
 
 def _identify_open_file(descriptor: int) -> str:
-    """An id of an open file that no file on another computer has; it changes when this computer reboots."""
+    """An id of an open file that no file on another computer has; the id changes when this computer reboots."""
     file = os.fstat(descriptor)
     return hash_with_boot_id(f"{file.st_dev}:{file.st_ino}")

@@ -1,4 +1,4 @@
-"""Tries TCP connections from a place outside the target's networks: an SSH server or an HTTP proxy."""
+"""Tries TCP connections from a vantage point outside the target's networks: an SSH server or an HTTP proxy."""
 
 import base64
 import http.client
@@ -20,18 +20,18 @@ from environments.model import Edge, OutsideHost
 Endpoint = tuple[str, int]
 LOGIN_TIMEOUT_S = 15
 PROXY_CONNECTIONS = 16
-SSH_CONNECTIONS = 4  # firewalls ban clients that open many
+SSH_CONNECTIONS = 4  # firewalls ban clients that open many connections
 
 
 class OutsideUnusable(Exception):
-    """The place outside did not try a connection, so it says nothing about the target."""
+    """The vantage point did not try a connection, so the result says nothing about the target."""
 
 
 class Outside(Protocol):
-    """A place outside the target's networks."""
+    """A vantage point outside the target's networks."""
 
     def find_open(self, endpoints: Sequence[Endpoint], timeout_s: float) -> set[Endpoint]:
-        """The endpoints that accept a connection from there; raises OutsideUnusable."""
+        """The endpoints that accept a connection from the vantage point; raises OutsideUnusable."""
 
 
 @dataclass(frozen=True)
@@ -131,7 +131,7 @@ class OutsideServer:
 
 
 def open_outside(edge: Edge) -> Outside:
-    """The place that `edge` declares; contacts nothing. Raises ValueError if there is none."""
+    """The vantage point that `edge` declares; contacts nothing. Raises ValueError if there is none."""
     if edge.outside:
         return OutsideServer(edge.outside)
     if edge.proxy:

@@ -23,13 +23,13 @@ class PinSource(Protocol):
 
     @property
     def silence_s(self) -> float:
-        """How long to wait for a PIN that must not arrive, after a later one has."""
+        """How long to wait for a PIN that must not arrive, after a later PIN has arrived."""
 
     def receives(self, address: str) -> bool:
         """Whether a PIN for `address` would arrive here."""
 
     def expect_pin(self, address: str) -> Callable[[float], str | None]:
-        """Call it before you request a PIN. The result waits so many seconds for that PIN; None if none arrives."""
+        """Call before you request a PIN. Returns a function that takes a timeout and returns the PIN, or None."""
 
 
 @dataclass(frozen=True)
@@ -42,11 +42,11 @@ class TypedPins:
     silence_s: float = 30
 
     def receives(self, address: str) -> bool:
-        """The person is asked for each address by name."""
+        """Always True: each prompt names the address."""
         return True
 
     def expect_pin(self, address: str) -> Callable[[float], str | None]:
-        """See `PinSource.expect_pin`. Without a terminal it raises at once, so that no e-mail is sent in vain."""
+        """See `PinSource.expect_pin`. Raises at once without a terminal, so that no e-mail is sent in vain."""
         self._open().close()
         return lambda timeout_s: self._ask(address, timeout_s)
 
@@ -58,7 +58,7 @@ class TypedPins:
 
     def _ask(self, address: str, timeout_s: float) -> str | None:
         with self._open() as terminal:
-            termios.tcflush(terminal, termios.TCIFLUSH)  # what was typed earlier is no response
+            termios.tcflush(terminal, termios.TCIFLUSH)  # discard earlier input
             terminal.write(f"\nA PIN was requested for {address}. Do not open the e-mail's link.\n".encode())
             while True:
                 terminal.write(f'Type the new PIN, or "none" if none arrives within {timeout_s:.0f} s: '.encode())

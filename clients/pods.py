@@ -25,7 +25,7 @@ ETCDCTL = (
 def execute(
     core: client.CoreV1Api, namespace: str, pod: str, argv: list[str], timeout_s: float = EXEC_TIMEOUT_S
 ) -> CommandResult:
-    """Run `argv` in a Pod's first container; raises ApiException, and DeadlineExceeded if it does not exit."""
+    """Run `argv` in a Pod's first container; raises ApiException, and DeadlineExceeded if the command does not exit."""
     # While `stream` connects, all requests of its client become websockets: a shared client would break other threads.
     own = client.CoreV1Api(client.ApiClient(core.api_client.configuration))
     try:
@@ -42,7 +42,7 @@ def execute(
             _request_timeout=REQUEST_TIMEOUT_S,
         )
     except client.ApiException as error:
-        # `stream` wraps these too, and callers would take Ctrl-C for an API that is unavailable, and go on.
+        # `stream` also wraps these exceptions, so callers would mistake Ctrl-C for an unavailable API and continue.
         if isinstance(error.__context__, KeyboardInterrupt | SystemExit):
             raise error.__context__ from None
         raise

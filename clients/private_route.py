@@ -1,4 +1,4 @@
-"""Encrypted ways to a site that speaks plain HTTP, for requests that contain a password."""
+"""Encrypted routes to a site that speaks plain HTTP, for requests that contain a password."""
 
 import os
 import select
@@ -20,7 +20,7 @@ from urllib3.exceptions import HTTPError
 
 CONNECT_TIMEOUT_S = 15
 # Runs on a worker: connects to a replica there, prints one line break, and then passes bytes until a side closes.
-# A replica that lacks its files or its database comes a second late, so that one of another worker is preferred.
+# A replica that lacks its files or its database connects a second late, so a replica on another worker is preferred.
 RELAY = """
 for pod in $(crictl pods -q --state ready {labels}); do
   address=$(crictl inspectp -o go-template --template '{{{{.status.network.ip}}}}' "$pod")
@@ -48,16 +48,16 @@ def explain_failure(error: requests.RequestException) -> str:
 
 
 class Route(Protocol):
-    """A way to the site's web server on which no part of a network sees the bytes."""
+    """A route to the site's web server that crosses no network in clear text."""
 
     def connect(self) -> AbstractContextManager[socket.socket]:
         """A connection for one request; raises NoRoute."""
 
 
 class SshRoute(BaseModel, frozen=True, extra="forbid"):
-    """Through SSH to a replica on that same machine. `commands` run RELAY, by the names of their machines.
+    """A route through SSH to a replica on the SSH host. `commands` maps machine names to commands that run RELAY.
 
-    All are started, and the first that connects is used: a drill may have cut off any worker, and the Kubernetes API.
+    All commands start, and the first connection is used: a drill may have cut off any worker, and the Kubernetes API.
     """
 
     commands: Mapping[str, tuple[str, ...]]
@@ -89,14 +89,14 @@ class SshRoute(BaseModel, frozen=True, extra="forbid"):
 
 
 class RouteAdapter(HTTPAdapter):
-    """Sends each request of a session over a new connection of a route, whatever address its URL has."""
+    """Sends each request of a session over a new connection of a route, whatever the address in the URL."""
 
     def __init__(self, route: Route) -> None:
         super().__init__()
         self._route = route
 
     def send(self, request: requests.PreparedRequest, *_: Any, **options: Any) -> requests.Response:
-        """As in requests; the response is read whole. Raises Timeout and ConnectionError."""
+        """As in requests; the response is not streamed. Raises Timeout and ConnectionError."""
         url = urlsplit(str(request.url))
         connection = HTTPConnection(str(url.hostname), url.port, timeout=options["timeout"])
         connection.auto_open = False

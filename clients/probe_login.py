@@ -5,7 +5,7 @@ from environments.model import Machine
 
 
 def build_login(shell: Shell, machine: Machine) -> tuple[str, ...]:
-    """The command ssh with its options and the machine's address; it exits within seconds if the machine is down."""
+    """The ssh command with options and the machine's address; ssh exits within seconds if the machine is down."""
     short_timeouts = {"ConnectTimeout": "2", "ServerAliveInterval": "1", "ServerAliveCountMax": "3"}
     # The default post-quantum key exchange takes 0.1 s on a busy machine, and nothing here is secret.
     options = shell.options(**short_timeouts, KexAlgorithms="^curve25519-sha256")

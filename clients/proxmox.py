@@ -38,17 +38,17 @@ CUT_OFF = (502, 504, 596, 597)
 IDEMPOTENT = ("get", "put")
 # Part of the UPID of a task that changes a VM's power. Other tasks, such as a backup, may run for hours.
 POWER_TASK = re.compile(r":qm(start|stop|shutdown|reboot|reset|pause|suspend|resume):")
-# Tasks that create VMs. That of a clone has the id of its source.
+# Tasks that create VMs. A clone task has the id of the source VM.
 CREATION_TASK = re.compile(r":qm(clone|create|restore):")
 DONE = re.compile(r"OK|WARNINGS: \d+")  # a task's end (PVE::Tools::upid_status_is_error)
-# Tasks that only ask the manager of Proxmox HA for a change, and end at once. It acts within two rounds of 10 s.
+# Tasks that only ask the manager of Proxmox HA for a change, and end at once. The manager acts in two rounds of 10 s.
 HA_TASK = re.compile(r":ha(start|stop|migrate):")
 GUEST_PATH, TASK_PATH = re.compile(r"(?:qemu|lxc)/(\d+)"), re.compile(r"tasks/UPID:([^:/]+):")
-# A host's answer about a guest that it does not have.
+# A host's answer about a guest that is not on that host.
 NOT_HERE = re.compile(r"Configuration file '[^']*' does not exist|unable to find configuration file")
 OFFLINE = "offline"  # the status of a host, and of its guests
 CONNECT_TIMEOUT_S = 2  # if there is another address to try
-# A host without power closes no connection. With these options, a request to it fails after 8 s.
+# A host without power closes no connection. With these options, a request to such a host fails after 8 s.
 TCP_KEEPALIVE = {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 2, "TCP_USER_TIMEOUT": 8000}
 # The address that responded last, by the addresses of a cluster: each new client would wait for a dead host again.
 _RESPONDING: dict[tuple[HttpUrl, ...], HttpUrl] = {}
@@ -80,7 +80,7 @@ class TokenRejected(HypervisorError):
 
 
 class _TransientError(Exception):
-    """An error that may pass; `no_effect`: the request certainly changed nothing."""
+    """An error that may be temporary; `no_effect`: the request certainly changed nothing."""
 
     def __init__(self, cause: str, *, no_effect: bool) -> None:
         self.no_effect = no_effect
@@ -95,11 +95,11 @@ class _NoResponseError(_TransientError):
 class Vm:
     """A virtual machine or container of the Proxmox cluster; `status` is `running`, `stopped` or `paused`.
 
-    `host` is the node that has it now. If that is down, `status` is OFFLINE, and `name` may be empty.
-    `on_node`: it is a virtual machine on a running host of the target, so its data are current and its configuration
-    can be read. For others, `name` is empty and `status` is `unknown` until their node has broadcast them.
-    `container_on_node`: it is a container on such a host. `lock` is the operation that locks it, such as `clone`; empty
-    if there is none.
+    `host` is the guest's current node. If that node is down, `status` is OFFLINE, and `name` may be empty.
+    `on_node`: the guest is a VM on a running host of the target, so the data are current and the configuration can be
+    read. For other guests, `name` is empty and `status` is `unknown` until their node has broadcast these values.
+    `container_on_node`: the guest is a container on such a host. `lock` is the operation that locks the guest, such as
+    `clone`; empty if the guest is not locked.
     """
 
     vmid: int
@@ -117,7 +117,7 @@ class Vm:
 class _Adapter(OwnCaAdapter):
     """Verifies certificates without the stricter rules of Python 3.13, which reject every CA of Proxmox VE.
 
-    CAs from before March 2026 have no key usage, and `pvecm updatecerts` keeps them (pve-cluster, b9b8383).
+    CAs from before March 2026 have no key usage, and `pvecm updatecerts` keeps these CAs (pve-cluster, b9b8383).
     """
 
     def __init__(self, *, keepalive: bool = False) -> None:
@@ -136,8 +136,8 @@ class ProxmoxClient:
     """A connection to a Proxmox VE node or cluster. Every method raises HypervisorError.
 
     Transient errors are retried for a while, unless the request may have taken effect and is not idempotent. If an
-    address of a cluster does not respond, the next one is used. A request about a guest goes to the host that has it
-    now. An API token authorises the client, which unlike a ticket does not expire.
+    address of a cluster does not respond, the next address is used. A request about a guest goes to the guest's
+    current host. The client uses an API token, which unlike a ticket does not expire.
     """
 
     def __init__(
@@ -157,7 +157,7 @@ class ProxmoxClient:
         return _RESPONDING.get(self.description.api_urls, self.description.api_url)
 
     def on(self, host: str) -> Self:
-        """A client whose requests go to `host`, unless they are about a guest or a task."""
+        """A client whose requests go to `host`, except requests about a guest or a task."""
         client = copy.copy(self)
         client._host = host
         return client
@@ -181,7 +181,7 @@ class ProxmoxClient:
         if task := TASK_PATH.match(path):
             return task[1]
         if vmid and self.description.hosts:
-            self._list_guests()  # Proxmox HA may have moved it, and its former host may be down
+            self._list_guests()  # Proxmox HA may have moved the guest, and the former host may be down
         if vmid in self._guest_hosts:
             return self._guest_hosts[vmid]
         if self._host or not self.description.hosts:
@@ -235,7 +235,7 @@ class ProxmoxClient:
         return answer
 
     def _send(self, base: str, method: str, path: str, parameters: dict[str, Any]) -> Any:
-        """One attempt at each address, until one responds; raises HypervisorError and _TransientError."""
+        """One attempt at each address, until an address responds; raises HypervisorError and _TransientError."""
         urls = self.description.api_urls
         untried = len(urls)
         while True:
@@ -265,7 +265,7 @@ class ProxmoxClient:
             verify_ssl=self.description.ca or True,
             timeout=(min(CONNECT_TIMEOUT_S, timeout_s), timeout_s) if has_others else timeout_s,
         )
-        api._store["session"].mount("https://", _Adapter(keepalive=has_others))  # proxmoxer has no option for it
+        api._store["session"].mount("https://", _Adapter(keepalive=has_others))  # proxmoxer has no adapter option
         return api
 
     def _get(self, path: str, /, **parameters: Any) -> Any:
@@ -273,7 +273,7 @@ class ProxmoxClient:
         return self._call(lambda: "", "get", path, parameters)
 
     def _once(self, base: Any, method: str, path: str, parameters: dict[str, Any]) -> Any:
-        """One attempt; raises HypervisorError, and _TransientError for errors that may pass."""
+        """One attempt; raises HypervisorError, and _TransientError for errors that may be temporary."""
         where = self.api_url
         try:
             answer = getattr(base(path), method)(**parameters)
@@ -365,7 +365,7 @@ class ProxmoxClient:
         return _await(f"{method.upper()} {path}", attempt, policy.retry_timeout_s, policy.pause_s)
 
     def wait(self, upid: str, timeout_s: float = TASK_TIMEOUT_S) -> None:
-        """Wait for the task `upid`; raises HypervisorError with the end of its log if it failed."""
+        """Wait for the task `upid`; raises HypervisorError with the end of the task's log if the task failed."""
         if not TASK_PATH.match(f"tasks/{upid}"):
             raise self._unexpected_response("the id of a task")
 
@@ -400,7 +400,7 @@ class ProxmoxClient:
         )
 
     def count_nodes(self) -> int:
-        """With those that are offline."""
+        """The number of nodes in the Proxmox cluster, including offline nodes."""
         return self._read("its nodes", self._get("nodes"), len)
 
     def time_s(self) -> int:
@@ -410,8 +410,8 @@ class ProxmoxClient:
     def vms(self) -> dict[int, Vm]:
         """All virtual machines and containers of the Proxmox cluster, by id.
 
-        The hosts of the target, and those to which a machine of haproof was moved, are asked for current data: `full`
-        queries each QEMU. All other data come from the last broadcast of their node, up to 10 s ago.
+        Current data come from the target's hosts, and from hosts to which a machine of haproof was moved: `full`
+        queries each QEMU. All other data come from the last broadcast of each node, up to 10 s ago.
         """
         listed = self._list_guests()
         moved_to = {vm.host for _, vm in listed if any(tag.startswith("haproof-") for tag in vm.tags)}
@@ -422,19 +422,19 @@ class ProxmoxClient:
             current = self._ask_running_hosts(hosts)
         vms = {}
         for kind, vm in listed:
-            if vm.host in hosts - current.keys():  # for five minutes, the cluster lists its guests as running
+            if vm.host in hosts - current.keys():  # a dead host's guests are listed as running for five minutes
                 vms[vm.vmid] = replace(vm, status=OFFLINE)
             elif kind != "qemu" or vm.host not in hosts:
                 vms[vm.vmid] = replace(vm, container_on_node=vm.host in hosts)
         vms |= {vm.vmid: vm for on_host in current.values() for vm in on_host}
-        # One that has moved to a host that was asked before its former one is in no list.
+        # A VM that has just migrated is in no list if the new host was queried before the former host.
         missing = {vm.vmid for _, vm in listed} - vms.keys()
         if missing and len(hosts) > 1:
             vms |= {vm.vmid: replace(vm, on_node=True) for _, vm in self._list_guests() if vm.vmid in missing}
         return vms
 
     def _list_guests(self) -> list[tuple[str, Vm]]:
-        """All guests with their type, `qemu` or `lxc`, as the cluster lists them; remembers their hosts."""
+        """All guests with their type, `qemu` or `lxc`, from the cluster's list; caches the host of each guest."""
         rows = self._get("cluster/resources", type="vm")
         guests = self._read(
             "the cluster's machines", rows, lambda rows: [(str(row["type"]), _vm(row, row["node"])) for row in rows]
@@ -447,7 +447,7 @@ class ProxmoxClient:
         return self._read("the node's machines", rows, lambda rows: [_vm(row, host, on_node=True) for row in rows])
 
     def _ask_running_hosts(self, hosts: set[str]) -> dict[str, list[Vm]]:
-        """The VMs of those hosts that respond. The cluster needs some seconds to notice that one has lost its power."""
+        """The VMs of the hosts that respond. The cluster needs some seconds to notice that a host has lost power."""
         current: dict[str, list[Vm]] = {}
         impatient = copy.copy(self)
         impatient.retry_policy = replace(self.retry_policy, retry_timeout_s=0)
@@ -492,7 +492,7 @@ class ProxmoxClient:
         return self._read(f"the state of {vmid}", self.call("get", f"qemu/{vmid}/status/current"), _state)
 
     def read_last_start_s(self, vmid: int) -> int:
-        """When `vmid` was last started, by the tasks that the token may see; 0 if they have no start."""
+        """When `vmid` was last started, by the tasks that the token may see; 0 if no start task is listed."""
 
         def find_last(rows: Any) -> int:
             starts = [row for row in rows if row["type"] == "qmstart" and DONE.fullmatch(row.get("status", ""))]
@@ -509,11 +509,11 @@ class ProxmoxClient:
         return self._read("the list of tasks", self.on(host).call("get", "tasks", source="active"), has_backup)
 
     def wait_for_power_tasks(self, vmid: int) -> None:
-        """Wait for all running tasks that change the power of `vmid`, also those of other clients."""
+        """Wait for all running tasks that change the power of `vmid`, including tasks of other clients."""
         self._wait_for_tasks(vmid, POWER_TASK)
 
     def wait_for_creation_tasks(self, vmid: int) -> None:
-        """Wait for all running tasks that create, restore or clone `vmid`, also those of other clients."""
+        """Wait for all running tasks that create, restore or clone `vmid`, including tasks of other clients."""
         self._wait_for_tasks(vmid, CREATION_TASK)
 
     def _wait_for_tasks(self, vmid: int, kinds: re.Pattern[str]) -> None:
@@ -530,7 +530,7 @@ class ProxmoxClient:
         _await(f"tasks of VM {vmid} finished", finished, TASK_TIMEOUT_S, 0.5, hint)
 
     def start(self, vmid: int) -> None:
-        """Start `vmid` and await the task; no error if it runs already."""
+        """Start `vmid` and await the task; no error if the VM is already running."""
         try:
             self._switch(vmid, "start", "running")
         except HypervisorError as error:
@@ -550,19 +550,19 @@ class ProxmoxClient:
         self.task("post", f"qemu/{vmid}/status/resume")
 
     def shutdown(self, vmid: int, *, force: bool = False) -> None:
-        """Ask `vmid` to power off and await the task; with `force`, cut its power if that takes too long."""
+        """Ask `vmid` to power off and await the task; with `force`, cut the power if the shutdown times out."""
         self._switch(vmid, "shutdown", "stopped", timeout=STOP_TIMEOUT_S, forceStop=int(force))
 
     def reboot(self, vmid: int) -> None:
-        """Shut `vmid` down and start it, as Proxmox VE's own reboot does.
+        """Shut down and start `vmid`, as Proxmox VE's own reboot does.
 
-        That one gives up on a guest that takes too long, and then does not start it when it powers off later.
+        Proxmox VE's reboot gives up on a slow guest, and does not start a guest that powers off after the timeout.
         """
         self.shutdown(vmid, force=True)
         self.start(vmid)
 
     def _switch(self, vmid: int, command: str, state: str, **parameters: Any) -> None:
-        """Change the power of a VM. Proxmox HA keeps one of its own in that state, until the next such request."""
+        """Change the power of a VM. Proxmox HA keeps an HA-managed VM in that state, until the next such request."""
 
         def switched() -> bool:
             if (now := self.power(vmid)) != state:
@@ -573,7 +573,7 @@ class ProxmoxClient:
             _await(f"VM {vmid} {state}", switched, TASK_TIMEOUT_S, 0.3, "; see `ha-manager status` on a host")
 
     def migrate(self, vmid: int, host: str, timeout_s: float = TASK_TIMEOUT_S) -> None:
-        """Move a VM with its local disks to `host`, unless it is there; a running one goes on running."""
+        """Move a VM with its local disks to `host`, unless the VM is already there; a running VM migrates live."""
         if self.host_of(vmid) == host:
             return
         options = {"online": 1, "with-local-disks": 1} if self.power(vmid) != "stopped" else {}
@@ -594,7 +594,7 @@ class ProxmoxClient:
 
 
 def _await(what: str, probe: Callable[[], Parsed], timeout_s: float, interval_s: float, hint: str = "") -> Parsed:
-    """Like `poll`, but raises HypervisorError at the deadline, with the `hint` at its end."""
+    """Like `poll`, but raises HypervisorError at the deadline, with `hint` appended to the message."""
     try:
         return poll(what, probe, timeout_s=timeout_s, interval_s=interval_s)
     except DeadlineExceeded as error:
@@ -602,7 +602,7 @@ def _await(what: str, probe: Callable[[], Parsed], timeout_s: float, interval_s:
 
 
 def _state(row: dict[str, Any]) -> str:
-    """QEMU's own state if the row has it, else the state of its process."""
+    """The QMP status if present in the row, else the state of the QEMU process."""
     return str(row.get("qmpstatus", row["status"]))
 
 
@@ -636,7 +636,7 @@ def _never_sent(error: requests.exceptions.RequestException) -> bool:
 
 
 def select_own_vms(environment: Target, vms: dict[int, Vm]) -> dict[int, Vm]:
-    """Those of `vms` that carry the environment's tag."""
+    """The VMs in `vms` that carry the environment's tag."""
     return {vmid: vm for vmid, vm in vms.items() if environment.tag in vm.tags}
 
 

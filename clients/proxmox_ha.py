@@ -1,4 +1,4 @@
-"""The configuration of Proxmox HA: which VMs it restarts, and on which hosts.
+"""The configuration of Proxmox HA: which VMs are restarted, and on which hosts.
 
 Proxmox VE 9 lists the hosts of a VM in a rule, and 8.4 in a group. Each release refuses the other kind.
 """
@@ -18,7 +18,7 @@ FIRST_WITH_RULES = 9
 
 @dataclass(frozen=True)
 class HaManager:
-    """Reads and changes that configuration. Every method raises HypervisorError."""
+    """Reads and changes the configuration of Proxmox HA. Every method raises HypervisorError."""
 
     hypervisor: ProxmoxClient
 
@@ -33,12 +33,12 @@ class HaManager:
         return "rule" if self.has_rules else "group"
 
     def read_resources(self) -> dict[int, dict[str, str]]:
-        """The settings of each VM under Proxmox HA, by its id; all have a `state`."""
+        """The settings of each VM under Proxmox HA, by VM id; `state` is always present."""
         rows = self._read("ha/resources", "sid")
         return {int(sid[3:]): {"state": STARTED, **row} for sid, row in rows.items() if sid.startswith("vm:")}
 
     def read_states(self) -> dict[int, str]:
-        """The manager's own state of each VM, such as `started`, `recovery` or `error`, by its id."""
+        """The manager's own state of each VM, such as `started`, `recovery` or `error`, by VM id."""
         rows = self._read("ha/status/current", "id").values()
         return {int(row["sid"][3:]): row.get("crm_state", "") for row in rows if row.get("sid", "").startswith("vm:")}
 
@@ -47,14 +47,14 @@ class HaManager:
         return self._read(f"ha/{self.list_kind}s", self.list_kind)
 
     def list_unmigrated_groups(self) -> list[str]:
-        """The groups of Proxmox VE 8 that are not rules yet; until they are, no rule can be written."""
+        """The groups of Proxmox VE 8 that are not rules yet; no rule can be written while such groups exist."""
         try:
             return sorted(self._read("ha/groups", "group")) if self.has_rules else []
         except HypervisorError:  # the usual response: there are no groups any more
             return []
 
     def list_differences(self, vmid: int, name: str, priorities: Mapping[str, int]) -> list[str]:
-        """The settings in which Proxmox HA differs from what `manage` writes; all of them if it lacks the VM."""
+        """The settings in which Proxmox HA differs from what `manage` writes; all settings for an unmanaged VM."""
         resource, hosts = self._declare(vmid, name, priorities)
         compared = (self.read_resources().get(vmid, {}), resource), (self.read_host_lists().get(name, {}), hosts)
         return [
@@ -68,7 +68,7 @@ class HaManager:
     def manage(self, vmid: int, name: str, priorities: Mapping[str, int]) -> None:
         """Let Proxmox HA keep a VM running on one of these hosts, in the rule or group `name`.
 
-        It does not move the VM back when a host returns: that would interrupt visitors once more, and undo migrations.
+        Failback is off: moving the VM back when a host returns would interrupt visitors once more, and undo migrations.
         """
         resource, hosts = self._declare(vmid, name, priorities)
         kind = self.list_kind
@@ -86,7 +86,7 @@ class HaManager:
                 self.hypervisor.change_cluster("post", f"ha/{folder}", **{key: value}, **settings)
 
     def delete_host_list(self, name: str) -> None:
-        """Delete a rule or a group, if it exists: a rule is deleted with its last VM."""
+        """Delete a rule or a group, if present: Proxmox VE deletes a rule together with the rule's last VM."""
         if name in self.read_host_lists():
             self.hypervisor.change_cluster("delete", f"ha/{self.list_kind}s/{name}")
 

@@ -1,4 +1,4 @@
-"""Requests to the public host, as visitors make them."""
+"""Sends requests to the public host as a visitor does."""
 
 import http.client
 import re
@@ -21,11 +21,11 @@ TEAM = re.compile(r"[a-z0-9-]+\.cloudflareaccess\.com")
 LOGIN_PATH = "/cdn-cgi/access/login/"
 PORT = 443
 TIMEOUT_S = 30
-USER_AGENT = "haproof"  # Cloudflare's Browser Integrity Check, which is on by default, refuses requests without one
+USER_AGENT = "haproof"  # Cloudflare's Browser Integrity Check, which is on by default, requires a User-Agent
 
 
 def connect(host: str, port: int, proxy: str | None, timeout_s: float) -> socket.socket:
-    """A TCP connection to `host`, through the HTTP proxy if there is one; raises OSError."""
+    """A TCP connection to `host`, through the HTTP proxy `proxy` if set; raises OSError."""
     if proxy is None:
         return socket.create_connection((host, port), timeout_s)
     proxy_url = urlsplit(proxy)
@@ -81,7 +81,7 @@ class PublicHost:
     def get(
         self, target: str, headers: Mapping[str, str] | None = None, timeout_s: float = TIMEOUT_S
     ) -> PublicResponse:
-        """GET exactly `target`, without normalising it; redirects are not followed.
+        """GET exactly `target`, without normalisation; redirects are not followed.
 
         Raises OSError if there is no valid HTTP response.
         """

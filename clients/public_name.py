@@ -1,6 +1,6 @@
-"""The public host's name in the DNS: when it may be looked up, and why a look-up fails.
+"""The public host's name in the DNS: when a look-up is safe, and why a look-up fails.
 
-A resolver remembers that a name does not exist (RFC 2308), and all computers behind one router share its memory.
+A resolver caches that a name does not exist (RFC 2308), and all computers behind one router share that cache.
 """
 
 import socket
@@ -22,7 +22,7 @@ MISSING_REMEMBERED_MIN = 30  # the minimum TTL in the SOA record of a zone at Cl
 
 
 class NoRecord(socket.gaierror):
-    """The name was not looked up, because Cloudflare has no record for it."""
+    """The name was not looked up, because Cloudflare has no record for that name."""
 
 
 def _find_mark(host: str) -> Path:
@@ -32,7 +32,7 @@ def _find_mark(host: str) -> Path:
 def require_record(edge: Edge) -> None:
     """Raise NoRecord if Cloudflare says that the public host has no published record.
 
-    This computer asks until it has seen the record once. Without a response, a look-up is the only way to know.
+    Cloudflare's API is queried until the record has been seen once. If the API fails, only a DNS look-up can tell.
     """
     mark = _find_mark(edge.public_host)
     if edge.resolve or mark.exists():
@@ -49,7 +49,7 @@ def require_record(edge: Edge) -> None:
 
 
 def _read_record_ages(edge: Edge) -> list[timedelta]:
-    """Without Cloudflare's library, which takes seconds to load: `status` comes here before its first line."""
+    """Avoids Cloudflare's library, which takes seconds to load: `status` calls this function before any output."""
     reply = requests.get(
         f"{str(edge.api_url or API_URL).rstrip('/')}/zones/{edge.zone_id}/dns_records",
         params={"name.exact": edge.public_host},
@@ -63,7 +63,7 @@ def _read_record_ages(edge: Edge) -> list[timedelta]:
 
 
 def forget_record(host: str) -> None:
-    """Call it when a record is deleted: `require_record` then asks Cloudflare again."""
+    """Call after you delete a record: `require_record` then asks Cloudflare again."""
     _find_mark(host).unlink(missing_ok=True)
 
 

@@ -16,11 +16,11 @@ from environments.model import Bmc
 
 SYSTEMS = "/redfish/v1/Systems"
 RESET = "#ComputerSystem.Reset"
-ON, OFF = "On", "Off"  # of PowerState; while it changes, it is PoweringOn or PoweringOff
+ON, OFF = "On", "Off"  # of PowerState; during a change, the value is PoweringOn or PoweringOff
 TIMEOUT_S = 30  # controllers are slow
 READ_ATTEMPTS, PAUSE_S = 3, 2.0
 REDIRECTS_MAX = 5
-NOT_NOW = frozenset({400, 408, 409, 429})  # besides 5xx; iLO and iDRAC refuse a change soon after another one
+NOT_NOW = frozenset({400, 408, 409, 429})  # besides 5xx; iLO and iDRAC refuse a change soon after another change
 
 
 class RedfishError(ActionFailed):
@@ -28,7 +28,7 @@ class RedfishError(ActionFailed):
 
 
 class ControllerBusy(RedfishError):
-    """A controller refuses a request that it may accept later."""
+    """A controller refuses a request, but may accept a later retry."""
 
 
 class ControllerSilent(ControllerBusy):
@@ -44,7 +44,7 @@ class RedfishClient:
     _pins: list[str] = field(default_factory=list, init=False, compare=False)  # found in `ca`
 
     def power(self) -> str:
-        """ON, OFF, or a state between them."""
+        """ON, OFF, or a transitional state."""
         return str(self._request("GET", self._system).get("PowerState"))
 
     def switch_off(self) -> None:
@@ -52,7 +52,7 @@ class RedfishClient:
         self._reset("ForceOff")
 
     def switch_on(self) -> None:
-        """Start the host if it is off: controllers refuse that in other states."""
+        """Start the host only in the state OFF: controllers refuse a power-on in other states."""
         if self.power() == OFF:
             self._reset("On")
 
@@ -65,7 +65,7 @@ class RedfishClient:
 
     @cached_property
     def _system(self) -> str:
-        """The path of the system: that of the URL, or of the only one that the controller has."""
+        """The path of the system: the path in the URL, or else the path of the controller's only system."""
         if (path := self.bmc.url.path or "").startswith(f"{SYSTEMS}/") and path != f"{SYSTEMS}/":
             return path
         members = self._request("GET", SYSTEMS).get("Members") or []
@@ -135,7 +135,7 @@ class RedfishClient:
 
 
 def _parse(reply: requests.Response) -> dict[str, Any]:
-    """The object in a response; empty if it has none, like that to an action."""
+    """The JSON object in a response; empty if the response has no object, as after an action."""
     try:
         document = reply.json()
     except ValueError:
@@ -144,7 +144,7 @@ def _parse(reply: requests.Response) -> dict[str, Any]:
 
 
 def _explain(document: dict[str, Any]) -> str:
-    """The message of an error response; the general one often only points to the details."""
+    """The message of an error response; the top-level message often only points to the details."""
     match document:
         case {"error": {"@Message.ExtendedInfo": [{"Message": str(message)}, *_]}}:
             return message

@@ -1,6 +1,6 @@
 """Replaces the secret of WordPress's login cookies by a signature of one request, which php/signed-cookies.php checks.
 
-So a listener on the way to the virtual address cannot take over the session.
+As a result, an eavesdropper on the path to the virtual address cannot take over the session.
 """
 
 import hashlib
@@ -14,7 +14,7 @@ from typing import Self
 import requests
 from requests.structures import CaseInsensitiveDict
 
-OFFER_HEADER = "X-Haproof-Signed-Cookies"  # in the response to a login; it has the site's time
+OFFER_HEADER = "X-Haproof-Signed-Cookies"  # in the response to a login; the value is the site's time
 VALID_S = 300  # a request may wait that long for a process of Apache
 SIGNED_HEADERS = ("Content-Type", "Content-Disposition", "X-HTTP-Method-Override")
 # The user, the expiry and the session's token, then the secret.
@@ -29,7 +29,7 @@ class CookieSigner:
 
     @classmethod
     def accept_offer(cls, login: requests.Response) -> Self | None:
-        """None for a site that does not check signatures."""
+        """A signer from the response to a login; None for a site that does not check signatures."""
         offer = login.headers.get(OFFER_HEADER, "")
         return cls(int(offer) - time.time()) if offer.isdecimal() else None
 
@@ -45,7 +45,7 @@ class CookieSigner:
         return LOGIN_COOKIE.sub(replace_secret, headers.get("Cookie", ""))
 
     def __call__(self, request: requests.PreparedRequest) -> requests.PreparedRequest:
-        """Sign a request, as its `auth`."""
+        """Sign a request; requests calls this method when the signer is passed as `auth`."""
         request.headers["Cookie"] = self.sign(
             str(request.method), request.path_url, request.headers, request.body or b""
         )

@@ -47,15 +47,15 @@ class Unreachable(ActionFailed):
 
 
 class HostKeyChanged(Unreachable):
-    """A machine does not have the pinned host key; nothing was sent to it, and a retry does not help."""
+    """A machine does not have the pinned host key; nothing was sent to the machine, and a retry does not help."""
 
 
 @dataclass(frozen=True)
 class Shell(Generic[Target_co]):
-    """Runs commands on the machines of one environment, as root with sudo; `limit_s` is their longest timeout.
+    """Runs commands on the machines of one environment, as root with sudo; `limit_s` caps each command's timeout.
 
-    Without `carries_secrets`, or with a limit, it does without OpenSSH's post-quantum key exchange, which takes 0.1 s
-    of CPU time on each side.
+    Without `carries_secrets`, or with a limit, the shell skips OpenSSH's post-quantum key exchange, which takes
+    0.1 s of CPU time on each side.
     """
 
     environment: Target_co
@@ -65,7 +65,7 @@ class Shell(Generic[Target_co]):
 
     @property
     def login(self) -> Ssh:
-        """The user and the key; raises Unreachable without them."""
+        """The user and the key; raises Unreachable if the environment file has no [ssh]."""
         if not self.environment.ssh:
             raise Unreachable(NO_LOGIN)
         return self.environment.ssh
@@ -83,7 +83,7 @@ class Shell(Generic[Target_co]):
         return private.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
     def pinned(self, machine: Machine) -> list[str]:
-        """The pinned host keys of a machine, as `ssh-keygen -l` prints them."""
+        """The pinned host keys of a machine, in the format of `ssh-keygen -l`."""
         address, file = str(self.environment.address(machine)), self.state.known_hosts
         lines = [line.split() for line in file.read_text(errors="replace").splitlines()] if file.is_file() else []
         keys = []
@@ -94,7 +94,7 @@ class Shell(Generic[Target_co]):
         return keys
 
     def options(self, **instead: str) -> list[str]:
-        """Options for ssh and for programs that call it; `instead` adds or replaces some."""
+        """Options for ssh and for programs that call ssh; `instead` adds or overrides options."""
         settings = {
             "UserKnownHostsFile": str(self.state.known_hosts),
             "StrictHostKeyChecking": "accept-new",
@@ -183,7 +183,7 @@ class Shell(Generic[Target_co]):
     def pipe(self, source: Sequence[str], machine: Machine, script: str, *, timeout_s: float) -> None:
         """Run `script` on `machine` with the output of the local command `source` as its standard input.
 
-        Raises ActionFailed if either of them fails.
+        Raises ActionFailed if either command fails.
         """
         with (
             TemporaryFile("w+", errors="replace") as errors,
@@ -228,7 +228,7 @@ class Shell(Generic[Target_co]):
                 process.terminate()
 
     def forget(self, machine: Machine) -> None:
-        """Remove the pinned host key of `machine`, because it gets a new disk."""
+        """Remove the pinned host key of `machine`, because the machine gets a new disk."""
         if self.state.known_hosts.exists():
             address = str(self.environment.address(machine))
             subprocess.run(

@@ -4,8 +4,8 @@
 def started_before(unit: str, path: str, reread: str = "") -> str:
     """A shell command that prints `path` if the running `unit` was started before the last change of that file.
 
-    `reread` is a file that haproof touches after each reload of the unit. If it is newer than `path`, the unit has the
-    current version, and nothing is printed.
+    `reread` is a file that haproof touches after each reload of the unit. If `reread` is newer than `path`, the unit
+    has the current version, and nothing is printed.
     """
     reloaded = f"test {reread} -nt {path} || " if reread else ""
     started = f"systemctl show --timestamp=us+utc --property=ExecMainStartTimestamp --value {unit}"

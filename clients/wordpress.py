@@ -16,10 +16,10 @@ from common.verdict import FailureSeen
 TIMEOUT_S = 30
 INSTALL_TIMEOUT_S = 240  # NDB creates tables slowly
 NO_DATABASE = "Error establishing a database connection"
-INSTALLER = "/wp-admin/install.php"  # WordPress redirects every page to it if its tables are missing
+INSTALLER = "/wp-admin/install.php"  # WordPress redirects every page here if the tables are missing
 # WordPress accepts application passwords over HTTPS only, and trusts this header of a proxy.
 BEHIND_TLS = {"X-Forwarded-Proto": "https"}
-# The status of test posts. Only editors can read them, and plugins do not announce them to subscribers.
+# The status of test posts. Only editors can read private posts, and plugins send subscribers no notifications.
 PRIVATE = "private"
 PER_PAGE = 100  # the most that the REST API lists at once
 LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|::1")
@@ -30,7 +30,7 @@ class WordPressError(Exception):
 
 
 class SiteFailed(WordPressError, FailureSeen):
-    """The response is an error of the server, or empty. A refusal, such as that of a wrong password, is none."""
+    """The response is a server error, or empty. A refusal, such as for a wrong password, is not a SiteFailed."""
 
 
 class NoSuchPost(WordPressError):
@@ -78,8 +78,8 @@ class ApplicationPassword:
 class WordPressClient:
     """A visitor of a WordPress site, with cookies.
 
-    `url` is the address to connect to, and `host` the Host header, if it is another one: for requests to one replica.
-    Passwords take the `route`. After a login, `signer` keeps the cookies' secrets out of all other requests.
+    `url` is the address to connect to, and `host` overrides the Host header, for requests to one replica.
+    Passwords go through `route`. After a login, `signer` keeps the cookies' secrets out of all other requests.
     """
 
     url: str
@@ -95,7 +95,7 @@ class WordPressClient:
 
     def request(self, method: str, path: str, *, timeout_s: float = TIMEOUT_S, **arguments: Any) -> requests.Response:
         """Send one request, without following redirects; raises requests.RequestException."""
-        # The server could close a kept connection just when the next request arrives.
+        # The server could close a keep-alive connection just when the next request arrives.
         headers = {"Connection": "close", **arguments.pop("headers", {}), **({"Host": self.host} if self.host else {})}
         # Set here, because a session would select cookies by the address in `url`, not by `host`.
         if self.session.cookies:
@@ -113,7 +113,7 @@ class WordPressClient:
         return other
 
     def privately(self) -> Self:
-        """The same visitor, for requests or responses with a password; raises ValueError without a safe way."""
+        """The same visitor, for requests or responses with a password; raises ValueError without a safe route."""
         if self.route:
             session = requests.Session()
             session.cookies, session.headers = self.session.cookies, self.session.headers
@@ -168,8 +168,8 @@ class WordPressClient:
 
     def _rest(self, method: str, path: str, **arguments: Any) -> Any:
         """Send a REST request as the logged-in user; raises WordPressError and RequestException."""
-        if not self._nonce and not self.session.auth:  # an application password needs none
-            # Valid for half a day; an editor's browser keeps it too.
+        if not self._nonce and not self.session.auth:  # an application password needs no nonce
+            # Valid for half a day; an editor's browser also reuses the nonce.
             nonce = self.request("GET", "/wp-admin/admin-ajax.php?action=rest-nonce")
             if nonce.status_code != requests.codes.ok:
                 raise create_error("the request for a nonce", nonce)
@@ -201,7 +201,7 @@ class WordPressClient:
         self._rest("POST", f"posts/{post}", json={"content": content}, params={"_fields": "id"}, timeout_s=timeout_s)
 
     def read_content(self, post: int, timeout_s: float = TIMEOUT_S) -> str | None:
-        """The content of a post as it was saved, or None without it; raises WordPressError and RequestException."""
+        """The raw content of a post, or None if the post is missing; raises WordPressError and RequestException."""
         query = {"context": "edit", "_fields": "content.raw"}
         try:
             return str(self._rest("GET", f"posts/{post}", params=query, timeout_s=timeout_s)["content"]["raw"])
@@ -235,7 +235,7 @@ class WordPressClient:
         return Media(int(made["id"]), re.sub(r"^https?://[^/]+", "", str(made["source_url"])))
 
     def make_application_password(self, name: str) -> ApplicationPassword:
-        """Create one for the logged-in user; raises WordPressError and RequestException."""
+        """Create an application password for the logged-in user; raises WordPressError and RequestException."""
         made = self.privately()._rest("POST", "users/me/application-passwords", json={"name": name}, headers=BEHIND_TLS)
         return ApplicationPassword(str(made["uuid"]), str(made["password"]))
 
@@ -244,7 +244,7 @@ class WordPressClient:
         self.privately()._rest("DELETE", f"users/me/application-passwords/{password.id}", headers=BEHIND_TLS)
 
     def delete(self, kind: str, number: int) -> None:
-        """Remove a post (`posts`) or a file (`media`) for good; raises WordPressError and RequestException."""
+        """Permanently delete a post (`posts`) or a file (`media`); raises WordPressError and RequestException."""
         self._rest("DELETE", f"{kind}/{number}", params={"force": "true"})
 
 
