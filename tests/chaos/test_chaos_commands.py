@@ -17,6 +17,7 @@ import pytest
 from typer.testing import CliRunner
 
 from chaos import commands
+from chaos.evaluation import command as judge
 from chaos.evaluation import readings, report
 from chaos.evaluation.outages import find_all_outages
 from chaos.faults import healer
@@ -120,7 +121,7 @@ def folder(tmp_path: Path) -> Path:
 FAIL = Mock(side_effect=KeyError("no such service"))
 
 
-@pytest.mark.parametrize(("module", "function"), [(readings, find_all_outages), (commands, report.print_result)])
+@pytest.mark.parametrize(("module", "function"), [(readings, find_all_outages), (judge, report.print_result)])
 def test_failed_evaluation_is_inconclusive_with_reason(
     module: ModuleType, function: FunctionType, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

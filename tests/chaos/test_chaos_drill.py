@@ -54,7 +54,7 @@ from common.verdict import Finding, NotApplicable, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Chaos, Edge, Environment
 from health import built as state
-from health.part_state import HEALTHY_STATE
+from health.part_state import DOWN_PREFIX, HEALTHY_STATE
 from provisioning.session import Session
 from results.services import PUBLIC, VISITORS
 from results.timers import Budget, Timers
@@ -729,7 +729,7 @@ def test_fault_between_two_checks_is_seen_on_a_machine_that_cannot_be_asked(fake
     monkeypatch.setattr(monitor, "CHECK_INTERVAL_S", 600)
     assert fake_target.run().finding.verdict is Verdict.PROVEN
     states = [change.state for change in fake_target.history.select(StateChange) if change.subject == monitor.MACHINES]
-    assert states == [f"{state.DOWN_PREFIX}srv-tunnel01"]
+    assert states == [f"{DOWN_PREFIX}srv-tunnel01"]
 
 
 def test_check_that_does_not_finish_is_no_failure_of_the_target(fake_target):

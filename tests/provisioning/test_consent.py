@@ -173,6 +173,8 @@ def test_third_database_password_interrupts_visitors(environment: Environment, *
         "has_clock": True,
         "has_sessions": True,
         "reserves_ids": False,
+        "creates_backup_reads": False,
+        "list_backup_reads": {},
         "passwords": (has_second_password, "mark"),
         "admits": False,
         "granted": database.grants,

@@ -15,6 +15,7 @@ import yaml
 from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 
+from clients.eviction import MIRROR
 from common.errors import ActionFailed
 from common.poll import poll
 from environments.load import find_environment, load_environment
@@ -200,7 +201,7 @@ def test_pod_without_a_controller_stops_an_upgrade_before_it_changes_anything(po
     [
         (create_pod("ReplicaSet"), 1),
         (create_pod("DaemonSet"), 0),
-        (create_pod(annotations={drain.MIRROR: "1"}), 0),
+        (create_pod(annotations={MIRROR: "1"}), 0),
         (create_pod(phase="Succeeded"), 0),
         (create_pod(deletion_timestamp=datetime.fromtimestamp(STARTED_S, UTC)), 0),
     ],
