@@ -1,4 +1,4 @@
-"""The commands of `haproof` that are in no group. Each group has a module of its name."""
+"""The commands of `haproof` that are in no group. Each group has a module of its own."""
 
 import importlib
 import signal
@@ -14,6 +14,7 @@ from common.options import DEFAULT_ENV, GROUPS, Chaos, Confirm, Env, GiveUp, Jso
 from haproof.commands.chaos import heal, status
 from haproof.location import TREE
 
+MODULES = {"lab": "lab.__main__"}  # no other package may import the lab
 TO_PYTEST = {"allow_extra_args": True, "ignore_unknown_options": True}
 
 
@@ -23,7 +24,7 @@ class LazyGroups(QuickGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As in click."""
         if args[0] in GROUPS:
-            module = importlib.import_module(f"haproof.commands.{args[0]}")
+            module = importlib.import_module(MODULES.get(args[0], f"haproof.commands.{args[0]}"))
             self.commands[args[0]] = typer.main.get_group(module.app)
             self.commands[args[0]].name = args[0]
         return super().resolve_command(ctx, args)

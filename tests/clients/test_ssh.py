@@ -322,15 +322,16 @@ class ProcessRecorder:
     def __call__(self, command: list[Any], **options: Any) -> Any:
         self.arguments += [*map(str, command), *(options.get("env") or {}).values()]
         self.inputs.append(options.get("input") or "")
-        # No machine has started to join the cluster.
-        return subprocess.CompletedProcess(command, 0, "" if "ls -d" in self.arguments[-1] else self.output, "")
+        # No machine has started to join the cluster, and the site has no tables.
+        is_empty = "ls -d" in self.arguments[-1] or "ndbinfo.dictionary_tables" in str(self.inputs[-1])
+        return subprocess.CompletedProcess(command, 0, "" if is_empty else self.output, "")
 
 
 @pytest.fixture
 def processes(monkeypatch: pytest.MonkeyPatch) -> ProcessRecorder:
     recorder = ProcessRecorder()
-    for module in ("clients.ssh", "actions.preparation"):
-        monkeypatch.setattr(f"provisioning.{module}.subprocess.run", recorder)
+    for module in ("clients.ssh", "provisioning.actions.preparation"):
+        monkeypatch.setattr(f"{module}.subprocess.run", recorder)
     monkeypatch.setattr("provisioning.actions.kubeadm.is_responding", lambda _: True)
     monkeypatch.setattr("provisioning.actions.kubeadm.secrets.token_hex", lambda _: CANARY)
     return recorder

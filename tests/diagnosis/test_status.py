@@ -36,10 +36,10 @@ from environments.model import Machine
 from environments.roles import Role
 from environments.secret import SecretRef
 from haproof.commands import chaos as commands
-from haproof.commands import lab as lab_commands
 from health import nas
 from health.built import list_parts, run_check
 from health.part_state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_RESPONSE, NO_TABLES, NO_TUNNEL
+from lab import __main__ as lab_commands
 from lab import provider
 from provisioning.actions.ndb import NdbCluster
 from provisioning.session import open_session

@@ -23,7 +23,7 @@ import yaml
 from proxmoxer import ProxmoxAPI
 from typer.testing import CliRunner
 
-from haproof.commands import lab as commands
+from lab import __main__ as commands
 from lab import provider
 from lab.daemon import resources, sysctl
 from lab.daemon.cgroup import Cgroup, Hierarchy, parse_hierarchies

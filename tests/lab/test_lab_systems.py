@@ -15,7 +15,7 @@ import urllib3
 
 from common.exits import reporting_errors
 from environments.load import find_environment, read_settings, validate_settings
-from haproof.commands import lab as commands
+from lab import __main__ as commands
 from lab import installation
 from lab.daemon import certificates, doctor, namespace
 from lab.edge import imap
