@@ -514,7 +514,7 @@ class DrillEngine(ABC, Generic[Data]):
 
         def steady() -> tuple[float, float]:
             nonlocal last_reason
-            # The fault meets an order that has just begun, however seldom shoppers come.
+            # The first fault meets an order that has just begun, however seldom shoppers come.
             self._monitor.wait(self._shoppers.get_time_to_order_s() if self._shoppers else 0.0)
             ended_s = time.monotonic() - WRITTEN_WITHIN_S
             began_s = ended_s - STEADY_S if last_reason else first_s
