@@ -11,7 +11,7 @@ SELECT 'now', variable_name, variable_value FROM performance_schema.global_varia
     JOIN performance_schema.variables_info USING (variable_name) WHERE variable_source IN ('DYNAMIC', 'PERSISTED')
     UNION ALL SELECT 'persisted', variable_name, variable_value FROM performance_schema.persisted_variables;
 """
-# Prints each setting's value from haproof.cnf alone; on an existing site, from MySQL's default option files.
+# Prints each setting's value from haproof.cnf alone; without that file, from MySQL's default option files.
 READ_CONFIGURED = (
     "mysqld $(find /etc/mysql -name haproof.cnf -printf --defaults-file=%p) "
     "--persisted-globals-load=OFF --verbose --help"

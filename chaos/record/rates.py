@@ -2,7 +2,7 @@
 
 import os
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from chaos.record.pace import IDLE_CORES_BY_RATE, LOWEST_RATE, START_RATE, PacePlan
 from chaos.record.pressure import Reading, is_one_kernel, read_this_computer
@@ -33,21 +33,15 @@ class Rates:
     order_interval_s: float = ORDER_INTERVAL_S
 
     @classmethod
-    def on_shared_computer(cls, cores: int, *, lowest: bool = False) -> "Rates":
+    def on_shared_computer(cls, cores: int, *, lowest: bool = False, has_shop: bool = False) -> "Rates":
         """For a computer with so many cores that also runs the target."""
         most = LOWEST_RATE if lowest else max(rate for rate, idle in IDLE_CORES_BY_RATE.items() if idle < cores)
         start = min(START_RATE, most)
         why = "the drill is repeated" if lowest else "this computer runs the target too"
-        reason = f"{start:g} probes a second, and slower editors: {why}"
-        return cls(most, COARSE_INTERVAL_S, reason, PacePlan(start=start, most=most))
-
-    def slow_for_shop(self) -> "Rates":
-        """With fewer pages and orders, for a test shop on the same computer."""
-        shop = f"a page every {SHOP_PAGE_INTERVAL_S:g} s, an order every {SHOP_ORDER_INTERVAL_S / SHOPPERS:g} s"
-        reason = self.reason.replace(", and ", f", {shop}, and ", 1)
-        return replace(
-            self, reason=reason, page_interval_s=SHOP_PAGE_INTERVAL_S, order_interval_s=SHOP_ORDER_INTERVAL_S
-        )
+        page_s, order_s = (SHOP_PAGE_INTERVAL_S, SHOP_ORDER_INTERVAL_S) if has_shop else (0.0, ORDER_INTERVAL_S)
+        shop = f", a page every {page_s:g} s, an order every {order_s / SHOPPERS:g} s" if has_shop else ""
+        reason = f"{start:g} probes a second{shop}, and slower editors: {why}"
+        return cls(most, COARSE_INTERVAL_S, reason, PacePlan(start=start, most=most), page_s, order_s)
 
 
 def choose_rates(session: Session, *, lowest: bool = False) -> Rates:
@@ -55,8 +49,8 @@ def choose_rates(session: Session, *, lowest: bool = False) -> Rates:
     chaos = session.environment.chaos
     if "probes_per_second" in chaos.model_fields_set or not _shares_kernel(session):
         return Rates(chaos.probes_per_second)
-    rates = Rates.on_shared_computer(os.cpu_count() or 1, lowest=lowest)
-    return rates.slow_for_shop() if session.environment.wordpress.test_shop else rates
+    has_shop = session.environment.wordpress.test_shop
+    return Rates.on_shared_computer(os.cpu_count() or 1, lowest=lowest, has_shop=has_shop)
 
 
 def _shares_kernel(session: Session) -> bool:

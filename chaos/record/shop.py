@@ -13,7 +13,7 @@ from clients.pods import execute
 from common.errors import ActionFailed
 from environments.layout import NAMESPACE
 from provisioning.actions.site import site_pods
-from provisioning.nas.jobs import AS_SITE
+from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.php import read_code
 from provisioning.session import Session
 
@@ -51,7 +51,7 @@ class Shop:
             raise ActionFailed("no replica is Ready")
         host = environment.edge.public_host if environment.edge else str(environment.wordpress.vip)
         words = ["php", "-r", read_code(SCRIPT), "--", host, action, self.prefix, self.run + NAME, *arguments]
-        done = execute(cluster.core, NAMESPACE, ready[0], [*AS_SITE.split(), *words], TIMEOUT_S)
+        done = execute(cluster.core, NAMESPACE, ready[0], [*AS_SITE_ARGV, *words], TIMEOUT_S)
         if not (found := RESULT.search(done.stdout)):
             raise ActionFailed(f"WooCommerce did not {action} the test shop's orders", output=done.stdout + done.stderr)
         if (result := json.loads(found[1])) is None:

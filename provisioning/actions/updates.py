@@ -18,6 +18,7 @@ from environments.layout import NAMESPACE
 from provisioning.action import Interruption
 from provisioning.actions.site import site_pods
 from provisioning.backup.precaution import Precaution
+from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.php import SOURCES, read_code
 
 INSTALL_TIMEOUT_S = 1200  # a full package has about 3000 files, and the file server syncs each one
@@ -59,7 +60,7 @@ def _parse_date(text: str) -> datetime | None:
 def build_command(*arguments: str) -> list[str]:
     """The command that runs releases.php as the owner of the site's files."""
     code = read_code(SOURCES / "releases.php")
-    return ["setpriv", "--reuid=33", "--regid=33", "--clear-groups", "php", "-r", code, "--", *arguments]
+    return [*AS_SITE_ARGV, "php", "-r", code, "--", *arguments]
 
 
 def _run_php(cluster: Cluster, *arguments: str, timeout_s: float = 60) -> Any:

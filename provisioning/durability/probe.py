@@ -9,7 +9,7 @@ from clients.ssh import CommandResult
 from common.errors import ActionFailed
 from environments.layout import NAMESPACE
 from provisioning.actions.site import site_pods
-from provisioning.nas.jobs import AS_SITE
+from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.php import read_code
 
 COMMAND = ["php", "-r", read_code(Path(__file__).with_name("probe.php"))]
@@ -28,7 +28,7 @@ def list_wait_problems(cluster: Cluster) -> list[str]:
     ]
     if not pods:
         raise ActionFailed("no replica is Ready, so it is unknown whether the site waits for the disks")
-    command = [*AS_SITE.split(), *COMMAND]  # a NAS that squashes root does not let root read wp-config.php
+    command = [*AS_SITE_ARGV, *COMMAND]  # a NAS that squashes root does not let root read wp-config.php
     results = {pod: execute(cluster.core, NAMESPACE, pod, command, PROBE_TIMEOUT_S) for pod in pods}
     return [f"replica {pod} {problem}" for pod, result in results.items() if (problem := explain_result(result))]
 

@@ -9,7 +9,8 @@ NAS_RECORD = "/var/lib/haproof/nas"  # on a file server that mounts the NAS: the
 MOVE_RECORD = "/var/lib/haproof/move"  # see `provisioning.nas.record`
 RUN_ON_FILES = "/usr/local/sbin/haproof-files"  # exists only on such a file server
 RESERVE_BYTES = 2**30  # what a copy leaves free, besides a tenth of its size
-AS_SITE = "setpriv --reuid=33 --regid=33 --clear-groups"
+AS_SITE_ARGV = ("setpriv", "--reuid=33", "--regid=33", "--clear-groups")
+AS_SITE = " ".join(AS_SITE_ARGV)
 # The NAS sees only the user. On the machine itself, a job still needs root's files, and restic a host name of its own.
 _OF_ROOT = "+dac_override,+fowner,+sys_admin"
 AS_JOB = f"{AS_SITE} --inh-caps={_OF_ROOT} --ambient-caps={_OF_ROOT}"

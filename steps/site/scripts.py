@@ -13,9 +13,10 @@ import pytest
 from clients.kubernetes import Cluster
 from clients.pods import execute
 from environments.layout import NAMESPACE
+from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.php import read_code
 from steps.cluster.pods import Pod
-from steps.site.wordpress import AS_SITE, FILES, MARK
+from steps.site.wordpress import FILES, MARK
 
 SCRIPTS = Path(__file__).parent / "php"
 RESULT = re.compile(r"^haproof-result:(.+)$", re.MULTILINE)  # plugins and PHP may print other lines
@@ -32,7 +33,7 @@ class ReplicaShell:
 
     def run(self, *argv: str) -> str:
         """The output of a command."""
-        result = execute(self.cluster.core, NAMESPACE, self.replica.name, [*AS_SITE, *argv])
+        result = execute(self.cluster.core, NAMESPACE, self.replica.name, [*AS_SITE_ARGV, *argv])
         output = " ".join((result.stdout + result.stderr).split())[-300:]
         assert result.exit_code == 0, f"expected {argv[0]} to succeed in {self.replica.name}, found: {output}"
         return result.stdout

@@ -24,6 +24,7 @@ from environments.model import Environment
 from environments.roles import Role
 from health.page_cache import connect_to_wordpress
 from provisioning.actions.site import CLAIM, VOLUME, create_private_route, site_pods
+from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.nas.place import Place
 from provisioning.session import Session
 from steps.assertions import assert_no_failures, failure_unless
@@ -38,9 +39,6 @@ FILES = "/var/www/html"
 POSTS = ("/", "/?post_type=post")
 REDIRECTS = (301, 302, 303, 307, 308)
 REDIRECTS_MAX = 3
-# Runs a command in a replica as the web server's user. Root could do what the site cannot, and leave files behind that
-# the site cannot change.
-AS_SITE = ("setpriv", "--reuid=33", "--regid=33", "--clear-groups")
 MOUNT_TYPES = ("nfs", "nfs4", "fuse.nfs")
 MARK = f"{PREFIX}scenario-"  # posts and images are removed by the same mark as those of drills
 
@@ -323,7 +321,7 @@ def replicas_mount_it(cluster: Cluster, environment: Environment, replicas: tupl
 def replicas_write(cluster: Cluster, replicas: tuple[Pod, ...]) -> None:
     """Writes as the web server's user, as an upload does."""
     write = f"f=$(mktemp {FILES}/wp-content/.haproof-XXXXXX) && echo written > $f && cat $f; rm -f $f"
-    outputs = run_in_pods(cluster.core, NAMESPACE, replicas, [*AS_SITE, "sh", "-c", f"exec 2>&1; {write}"])
+    outputs = run_in_pods(cluster.core, NAMESPACE, replicas, [*AS_SITE_ARGV, "sh", "-c", f"exec 2>&1; {write}"])
     expected = f"expected user 33 to write in {FILES}/wp-content"
     assert_no_failures(
         {name: failure_unless(text == "written\n", f"{expected}, found {text}") for name, text in outputs.items()}

@@ -18,9 +18,9 @@ from lab.edge.imap import ImapServer
 from lab.paths import Paths
 from provisioning.actions.addons import replace_pods
 from provisioning.actions.site import create_private_route, site_pods
-from provisioning.nas.jobs import on_files
+from provisioning.nas.jobs import AS_SITE_ARGV, on_files
 from provisioning.session import Session
-from steps.site.wordpress import AS_SITE, FILES
+from steps.site.wordpress import FILES
 from tests.support.current_wordpress import SERIES, build_current_image
 from tests.support.live_lab import wait_until_healthy
 from tests.support.live_plugins import FIRST_PAGES, SCRIPTS, SiteWithPlugins
@@ -70,7 +70,7 @@ class LabSite(SiteWithPlugins):
         """Run a file of SCRIPTS in a replica, as the administrator; returns its value."""
         cluster = self.session.cluster
         command = ["env", f"URL={self.vip_url}", f"ROOT={FILES}", "php", f"{FILES}/{SCRIPTS_ON_SITE}/run.php"]
-        argv = [*AS_SITE, *command, script, json.dumps(arguments)]
+        argv = [*AS_SITE_ARGV, *command, script, json.dumps(arguments)]
         result = execute(cluster.core, NAMESPACE, site_pods(cluster)[0].metadata.name, argv, TIMEOUT_S)
         self.scripts_log += result.stderr
         assert result.exit_code == 0, f"{result.stdout[-2000:]}\n{result.stderr[-2000:]}"

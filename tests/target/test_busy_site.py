@@ -31,8 +31,9 @@ from load.run import create_header
 from load.run import run as send_load
 from load.workers.arrivals import Shape, build_segments
 from provisioning.actions.site import site_pods
+from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.session import open_session
-from steps.site.wordpress import AS_SITE, FILES
+from steps.site.wordpress import FILES
 from tests.support.lab_plugins import LabSite
 from tests.support.live_lab import build_target, wait_until_healthy
 from tests.support.versioned_plugin import HEADER, OFFER, create_files, describe_version, pack
@@ -118,7 +119,7 @@ def run_php(session, code):
     start = f"$_SERVER['HTTP_HOST'] = '{session.environment.wordpress.vip}'; require '{FILES}/wp-load.php';"
     start += "foreach (['admin', 'class-wp-upgrader'] as $name) require_once ABSPATH . \"wp-admin/includes/$name.php\";"
     pod = site_pods(session.cluster)[0].metadata.name
-    done = execute(session.cluster.core, NAMESPACE, pod, [*AS_SITE, "php", "-r", start + code], 120)
+    done = execute(session.cluster.core, NAMESPACE, pod, [*AS_SITE_ARGV, "php", "-r", start + code], 120)
     assert done.exit_code == 0, done
     return done.stdout
 
