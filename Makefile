@@ -17,8 +17,8 @@ export PATH := $(PATH):/usr/sbin:/sbin:$(CURDIR)/$(VENV)/bin
 ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
 LAB_PACKAGES := $(shell cat lab/packages.txt) python3-venv
-# What only tests need: a browser, virtual machines, PHP with a database, promtool, varnishtest and rsync.
-TEST_PACKAGES := rsync chromium genisoimage qemu-system-x86 mariadb-server php-cli php-mbstring php-mysql php-xml prometheus varnish varnish-modules
+# What only tests need: a browser, virtual machines, PHP with a database, promtool, varnishtest, rsync and ShellCheck.
+TEST_PACKAGES := rsync chromium genisoimage qemu-system-x86 mariadb-server php-cli php-mbstring php-mysql php-xml prometheus shellcheck varnish varnish-modules
 # Debian starts mail, database, metrics and cache servers with their packages; only the lab and the tests need them, and start their own.
 define install_missing
 @missing=$$(for p in $(1); do dpkg-query -W -f '$${Status}' $$p 2>/dev/null | grep -q ' installed' || echo $$p; done); \
@@ -60,6 +60,7 @@ unit: setup ## tests that need neither root nor a target
 	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE) --ignore tests/existing/test_real_scheduler.py
 
 check: setup ## lint, imports and types
+	git ls-files -z '*.sh' | xargs -0 shellcheck
 	$(RUN)/ruff check .
 	$(RUN)/ruff format --check .
 	$(RUN)/lint-imports

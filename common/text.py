@@ -1,8 +1,16 @@
-"""Makes text from a user's file fit for a message: printable, and of limited size."""
+"""Makes text fit for a message: printable, of limited size, and wrapped for a terminal."""
 
+import textwrap
 from collections.abc import Sequence
 
 LENGTH_MAX = 1000  # characters; more than any of haproof's own sentences has
+WIDTH = 80  # of a terminal
+
+
+def fill(text: str, indent: str = "", hanging: str = "", width: int = WIDTH) -> str:
+    """Wrap a paragraph; later lines have `hanging` after their `indent`. Names, paths and URLs stay whole."""
+    wrapper = textwrap.TextWrapper(width, indent, indent + hanging, break_long_words=False, break_on_hyphens=False)
+    return wrapper.fill(text)
 
 
 def escape_line(text: str, length_max: int = LENGTH_MAX) -> str:

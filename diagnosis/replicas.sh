@@ -1,3 +1,4 @@
+# shellcheck shell=sh disable=SC2086
 # Prints what each replica on this worker does with the requests of a visitor and an editor.
 # Variables: SELECTION (of Pods, for crictl), HOSTS, VIP, LIMIT_S and RETRY_S (of requests), ROOT, EDITOR_PHP, PAGE_PHP.
 # It asks the container runtime, so that it works while the Kubernetes API is down.

@@ -4,6 +4,7 @@
 release=${1:-/etc/os-release}
 processor=${2:-$(command -p uname -m)}
 VERSION_CODENAME='' DEBIAN_CODENAME='' UBUNTU_CODENAME='' PRETTY_NAME=$(command -p uname -s)
+# shellcheck source=/dev/null
 [ ! -r "$release" ] || . "$release"
 
 if [ "$processor" != x86_64 ]; then

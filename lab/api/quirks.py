@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from lab.atomic_file import write_bytes
+from common.atomic_file import write_bytes
 
 HOST = "pve2"
 STATE_DELAY_S = 8.0

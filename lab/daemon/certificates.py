@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from lab.atomic_file import write_bytes
+from common.atomic_file import write_bytes
 
 CA_NAME = "pve-root-ca.pem"
 TOKEN_NAME = "api-token"

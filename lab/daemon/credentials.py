@@ -3,7 +3,7 @@
 import secrets
 from pathlib import Path
 
-from lab.atomic_file import write_bytes
+from common.atomic_file import write_bytes
 
 NAMES = (
     "wordpress-db-password",

@@ -20,13 +20,13 @@ import structlog
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from common.atomic_file import write_bytes
 from common.poll import DeadlineExceeded, poll
 from lab import backups, edge, smtp, wordpress_org
 from lab.api import redfish
 from lab.api.app import create_app
 from lab.api.auth import Auth
 from lab.api.endpoints import API_STOP_TIMEOUT_S, Endpoints
-from lab.atomic_file import write_bytes
 from lab.daemon import certificates, control, credentials, names, namespace, network, resources, sysctl
 from lab.daemon.cgroup import Cgroup, Membership
 from lab.daemon.child import Child

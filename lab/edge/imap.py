@@ -11,7 +11,7 @@ from email.message import EmailMessage
 from email.utils import formatdate
 from pathlib import Path
 
-from lab.atomic_file import write_bytes
+from common.atomic_file import write_bytes
 from lab.host_command import run
 
 PROGRAM = "/usr/sbin/dovecot"

@@ -9,7 +9,7 @@ from typing import Any
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from lab.atomic_file import write_bytes
+from common.atomic_file import write_bytes
 from lab.edge import ADDRESS, ZONE_FOLDER
 
 Resource = dict[str, Any]

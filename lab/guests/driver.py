@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from lab.atomic_file import write_json
+from common.atomic_file import write_json
 from lab.guests.base import driver_errors
 from lab.guests.container import LxcDriver
 from lab.guests.disk import GuestDisk

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from lab.atomic_file import write_json
+from common.atomic_file import write_json
 from lab.pve import vmconfig
 from lab.pve.agent import GuestAgent
 from lab.pve.driver import Driver, DriverError

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal
 
-from lab.atomic_file import write_json
+from common.atomic_file import write_json
 from lab.pve import vmconfig
 from lab.pve.errors import PveError
 from lab.pve.hosts import Hosts

@@ -9,7 +9,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Literal
 
-from lab.atomic_file import write_json
+from common.atomic_file import write_json
 from lab.pve.errors import PveError
 
 NODE = "pve"  # the only host, or the first

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
-from lab.atomic_file import sync_directory, write_json
+from common.atomic_file import sync_directory, write_json
 from lab.pve import vmconfig
 from lab.pve.errors import PveError
 from lab.pve.hosts import NODE

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import httpx
 
-from lab.atomic_file import sync_directory
+from common.atomic_file import sync_directory
 from lab.pve import vmconfig
 from lab.pve.errors import PveError, parameter_error
 from lab.pve.hosts import NAMES, NODE, Hosts

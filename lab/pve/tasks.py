@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import httpx
 
-from lab.atomic_file import write_json
+from common.atomic_file import write_json
 from lab.pve.driver import DriverError
 from lab.pve.errors import PveError, parameter_error
 

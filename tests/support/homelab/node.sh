@@ -1,4 +1,5 @@
 #!/bin/sh
+# shellcheck disable=SC1091,SC2046,SC2086  # the test writes `settings`, whose values are lists of words
 # Sets up one of three equal Debian 12 machines: Kubernetes, MariaDB with Galera, GlusterFS, keepalived and HAProxy.
 # Usage, as root: node.sh STEP. The file `settings` beside it has the addresses and passwords.
 set -eu
