@@ -1,7 +1,6 @@
 """Turns a kubeconfig into connections to the Kubernetes API. No copy of a key stays on the disk."""
 
 import logging
-import os
 import ssl
 import threading
 from collections.abc import Iterator
@@ -14,7 +13,6 @@ from urllib.parse import unquote
 
 import urllib3
 from kubernetes import client, config
-from kubernetes.config import kube_config
 
 from common.tls import create_tls_context, share_between_threads
 
@@ -30,15 +28,10 @@ def load_login(file: Path, context: str | None, folder: Path) -> tuple[client.Co
     """
     settings = client.Configuration()
     with _LOADING, TemporaryDirectory(dir=folder) as private, _record_errors() as errors:
-        try:
-            config.load_kube_config(str(file), context, settings, persist_config=False, temp_file_path=private)
-            tls = create_tls_context(settings.ssl_ca_cert)
-            if settings.cert_file:
-                tls.load_cert_chain(settings.cert_file, settings.key_file, password="")
-        finally:
-            copies = kube_config._temp_files
-            for content in [content for content, name in copies.items() if name.startswith(os.path.abspath(private))]:
-                del copies[content]
+        config.load_kube_config(str(file), context, settings, persist_config=False, temp_file_path=private)
+        tls = create_tls_context(settings.ssl_ca_cert)
+        if settings.cert_file:
+            tls.load_cert_chain(settings.cert_file, settings.key_file, password="")
     if not settings.verify_ssl:
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     failures = [message for record in errors if (message := record.getMessage()).startswith(PLUGIN_FAILED)]

@@ -32,6 +32,7 @@ RIGHTS = (
     "to get the namespace kube-system, and in all namespaces to list nodes, pods, services, deployments, statefulsets "
     "and daemonsets; docs/start/existing-site.md has a ClusterRole for a full check"
 )
+LOGIN_COMMANDS = {"gcp": "gke-gcloud-auth-plugin", "azure": "kubelogin"}  # by the auth-provider that each replaces
 PARSE_ERRORS = (config.ConfigException, yaml.YAMLError, LookupError, TypeError, ValueError, AttributeError)
 
 
@@ -70,17 +71,24 @@ class ClusterReader:
         except PARSE_ERRORS as error:  # messages of these errors may quote a key
             if str(error).startswith(NO_FILE):
                 raise ClusterUnreadable(f"it names {str(error).removeprefix(NO_FILE)}, which does not exist") from None
+            self._refuse_removed_provider()
             wanted = f"the context {self.context}" if self.context else "a current context"
             message = f"{self.kubeconfig} is not a kubeconfig with {wanted}{self._offer_contexts()}"
             raise ClusterUnreadable(message) from None
-        plugin = self._find_entry("user").get("exec")
-        if not (settings.api_key or settings.cert_file) and isinstance(plugin, dict):
-            problem = f"has failed: {advice}" if advice else "is not installed or has failed"
-            raise ClusterUnreadable(f"it logs in with the command {plugin.get('command')}, which {problem}")
+        if not (settings.api_key or settings.cert_file):
+            self._refuse_removed_provider()
+            if isinstance(plugin := self._find_entry("user").get("exec"), dict):
+                problem = f"has failed: {advice}" if advice else "is not installed or has failed"
+                raise ClusterUnreadable(f"it logs in with the command {plugin.get('command')}, which {problem}")
         try:
             return settings, create_pool(settings, tls, str(self._find_entry("cluster").get("proxy-url") or ""))
         except ValueError:  # the message has the proxy's login
             raise ClusterUnreadable("its proxy-url cannot be used; expected one with http:// or https://") from None
+
+    def _refuse_removed_provider(self) -> None:
+        provider = self._find_entry("user").get("auth-provider")
+        if isinstance(provider, dict) and (command := LOGIN_COMMANDS.get(str(provider.get("name")))):
+            raise ClusterUnreadable(f"its auth-provider was removed in Kubernetes 1.26; use {command}") from None
 
     def _require_file(self) -> None:
         """Raise OSError unless the kubeconfig is one readable file: the library treats a missing file as empty."""

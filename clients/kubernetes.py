@@ -6,10 +6,9 @@ from base64 import b64decode
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cached_property
 from http import HTTPStatus
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -20,6 +19,7 @@ from kubernetes.dynamic import DynamicClient
 from kubernetes.dynamic.exceptions import DynamicApiError, NotFoundError, ResourceNotFoundError
 
 from clients.ssh import Shell
+from common import atomic_file
 from common.errors import ActionFailed
 from common.poll import NotYet
 from environments.model import Environment
@@ -36,15 +36,25 @@ UNAVAILABLE = (urllib3.exceptions.HTTPError, ConnectionError)
 _ABSENT = object()
 
 
-class LeanApiClient(client.ApiClient):  # type: ignore[misc]
-    """Version 30 of the client creates a Configuration for each object of a response, which dominates parsing time."""
+class RepairedApiClient(client.ApiClient):  # type: ignore[misc]
+    """The library's client, without two defects of version 36."""
 
-    _of_objects = client.Configuration()
+    def call_api(self, *arguments: Any, response_type: str = "", **options: Any) -> Any:
+        """As in the library, which raises AttributeError in place of an ApiException without a response."""
+        if response_type:
+            options["response_types_map"] = {HTTPStatus.OK: response_type}
+        try:
+            return super().call_api(*arguments, **options)
+        except AttributeError as error:
+            if isinstance(cause := error.__context__, client.ApiException):
+                raise cause from cause.__context__
+            raise
 
-    def _ApiClient__deserialize_model(self, data: Any, klass: Any) -> Any:
-        create = partial(klass, local_vars_configuration=self._of_objects)
-        vars(create).update(openapi_types=klass.openapi_types, attribute_map=klass.attribute_map)
-        return super()._ApiClient__deserialize_model(data, create)
+    def deserialize(self, response: Any, response_type: str) -> Any:
+        """As in the library, which returns a text, such as a Pod's log, as `b'…'`."""
+        if response_type == "str":
+            return response.data.decode(errors="replace")
+        return super().deserialize(response, response_type)
 
 
 @dataclass(frozen=True)
@@ -87,8 +97,10 @@ class Cluster:
     @cached_property
     def api(self) -> client.ApiClient:
         """A client of the API; raises ActionFailed if the kubeconfig cannot be read."""
-        usual = config.new_client_from_config_dict(with_files(self.kubeconfig, self.shell.state.folder))
-        return LeanApiClient(usual.configuration)
+        settings = client.Configuration()
+        settings.proxy = None  # the library would take HTTP_PROXY, which does not lead to the target's network
+        config.load_kube_config_from_dict(with_files(self.kubeconfig, self.shell.state.folder), None, settings)
+        return RepairedApiClient(settings)
 
     @property
     def core(self) -> client.CoreV1Api:
@@ -173,10 +185,7 @@ def with_files(kubeconfig: dict[str, Any], folder: Path) -> dict[str, Any]:
             if data := entry.pop(f"{key}-data", None):
                 file, content = folder / f"{key}.pem", b64decode(data)
                 if not file.exists() or file.read_bytes() != content:
-                    # Atomic, because another process may be reading the old file.
-                    with NamedTemporaryFile(dir=folder, delete=False) as new:
-                        new.write(content)
-                    Path(new.name).rename(file)
+                    atomic_file.write_bytes(file, content, 0o600, is_shared=True)
                 entry[key] = str(file)
     return document
 

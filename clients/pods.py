@@ -6,7 +6,7 @@ from typing import Any
 from kubernetes import client
 from kubernetes.stream import stream
 
-from clients.kubernetes import REQUEST_TIMEOUT_S
+from clients.kubernetes import REQUEST_TIMEOUT_S, RepairedApiClient
 from clients.ssh import CommandResult
 from common.poll import DeadlineExceeded
 
@@ -27,10 +27,10 @@ def execute(
 ) -> CommandResult:
     """Run `argv` in a Pod's first container; raises ApiException, and DeadlineExceeded if the command does not exit."""
     # While `stream` connects, all requests of its client become websockets: a shared client would break other threads.
-    own = client.CoreV1Api(client.ApiClient(core.api_client.configuration))
+    separate = client.CoreV1Api(RepairedApiClient(core.api_client.configuration))
     try:
         connection = stream(
-            own.connect_get_namespaced_pod_exec,
+            separate.connect_get_namespaced_pod_exec,
             pod,
             namespace,
             command=argv,
@@ -43,8 +43,8 @@ def execute(
         )
     except client.ApiException as error:
         # `stream` also wraps these exceptions, so callers would mistake Ctrl-C for an unavailable API and continue.
-        if isinstance(error.__context__, KeyboardInterrupt | SystemExit):
-            raise error.__context__ from None
+        if isinstance(cause := error.__cause__ or error.__context__, KeyboardInterrupt | SystemExit):
+            raise cause from None
         raise
     connection.run_forever(timeout=timeout_s)
     if connection.is_open():

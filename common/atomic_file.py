@@ -2,12 +2,16 @@
 
 import json
 import os
+import threading
 from pathlib import Path
 
 
-def write_bytes(path: Path, content: bytes, mode: int = 0o644) -> None:
-    """Replace the file's content atomically and sync it to disk; raises OSError."""
-    fresh = path.with_name(f".{path.name}.new")
+def write_bytes(path: Path, content: bytes, mode: int = 0o644, *, is_shared: bool = False) -> None:
+    """Replace the file's content atomically and sync it to disk; raises OSError.
+
+    `is_shared`: several processes may write at once, so each one needs a separate temporary file.
+    """
+    fresh = path.with_name(f".{path.name}.new{threading.get_native_id() if is_shared else ''}")
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     with os.fdopen(descriptor, "wb") as file:
         os.fchmod(file.fileno(), mode)

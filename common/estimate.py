@@ -3,10 +3,12 @@
 import json
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
+from common import atomic_file
 from common.statusline import Status, format_duration
 
 KNOWN_MIN = 0.8  # share of the pieces; with fewer there is no estimate
@@ -39,12 +41,8 @@ class Durations:
     def keep(self, seconds: Mapping[str, float]) -> None:
         """Save durations; if the file cannot be written, the next estimate is missing."""
         self.last_s.update({name: round(took_s, 1) for name, took_s in seconds.items()})
-        temporary = self.file.with_suffix(".new")
-        try:
-            temporary.write_text(json.dumps(self.last_s))
-            temporary.replace(self.file)
-        except OSError:
-            return
+        with suppress(OSError):
+            atomic_file.write_bytes(self.file, json.dumps(self.last_s).encode(), is_shared=True)
 
 
 @dataclass

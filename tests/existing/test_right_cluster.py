@@ -164,6 +164,27 @@ def test_advice_of_a_login_command_is_quoted(site):
         open_site(site.write_file())
 
 
+def test_login_command_gets_the_data_of_the_cluster(site):
+    login = (
+        "import json, os; request = json.loads(os.environ['KUBERNETES_EXEC_INFO']); "
+        f"assert request['spec']['cluster']['server'] == {site.url!r}; "
+        "print(json.dumps(request | {'status': request['spec']['cluster']['config']}))"
+    )
+    plugin = {"apiVersion": "v1", "command": sys.executable, "args": ["-c", login], "provideClusterInfo": True}
+    extension = {"name": "client.authentication.k8s.io/exec", "extension": {"token": TOKEN}}
+    write_kubeconfig(site, "home", {"exec": plugin}, home={"server": site.url, "extensions": [extension]})
+    assert open_site(site.write_file()).reader.list_all("nodes")
+
+
+@pytest.mark.parametrize(("provider", "command"), [("gcp", "gke-gcloud-auth-plugin"), ("azure", "kubelogin")])
+def test_removed_auth_provider_names_its_successor(site, provider, command, monkeypatch):
+    # Where google-auth happens to be installed, the library would ask the cloud's metadata server.
+    monkeypatch.setattr("kubernetes.config.kube_config.google_auth_available", False)
+    write_kubeconfig(site, "home", {"auth-provider": {"name": provider, "config": {}}}, home={"server": site.url})
+    with pytest.raises(EnvironmentInvalid, match=f"use {command}"):
+        open_site(site.write_file())
+
+
 def test_list_of_files_names_the_command_that_merges_them(site):
     (file := site.folder / "home.toml").write_text(f'name = "home"\nkubeconfig = "a:b"\nsite.url = "{site.url}"')
     with pytest.raises(EnvironmentInvalid, match="--flatten"):
