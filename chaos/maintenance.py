@@ -4,15 +4,16 @@ Each step on a machine is a round of the record. These drills are not in DRILLS,
 good: they run only by their names.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.faults.kinds import FaultKind, FaultTarget
+from chaos.injector import record_fault
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record.history import EventWriter
-from chaos.runner import DrillRun, TargetFailed, record_fault
+from chaos.runner import DrillRun, TargetFailed
 from environments.model import Machine
 from health.roles import RoleSnapshot
 from provisioning.action import Action, BuildFailed, Interruption
@@ -150,19 +151,17 @@ class MaintenanceRun(DrillRun):
         """All of the work counts: `chaos.stop_after_s` ends it before the next step."""
         return self._working_since_s
 
-    def _run_rounds(
-        self, event_writer: EventWriter, rounds: Sequence[Sequence[PlannedFault]], intervals_s: Mapping[str, float]
-    ) -> None:
-        self._working_since_s = self._start_phase(event_writer, "fault", self._await_steady(event_writer, intervals_s))
+    def _run_rounds(self, rounds: Sequence[Sequence[PlannedFault]]) -> None:
+        self._working_since_s = self._record.start_phase("fault", self._traffic.steady_until_s)
 
         def settle() -> None:
-            self._await_recovery(event_writer, intervals_s)
-            self._start_phase(event_writer, "fault", self._steady_until_s)
+            self._await_recovery()
+            self._record.start_phase("fault", self._traffic.steady_until_s)
 
-        self._watch.event_writer, self._watch.await_recovery = event_writer, settle
+        self._watch.event_writer, self._watch.await_recovery = self._record.events, settle
         self._watch.check_guards = self._monitor.wait
         try:
             run_actions(self._work, PlanCollector([]))
         except BuildFailed as error:
             raise TargetFailed(str(error)) from error
-        self._steady_until_s = None  # the rest of the build came after the last round
+        self._traffic.steady_until_s = None  # the rest of the build came after the last round

@@ -20,13 +20,10 @@ from chaos.budgets import BudgetContext
 from chaos.drills import Drill
 from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.effect import SILENCING_FAULTS
-from chaos.evaluation.injected import label_fault
-from chaos.evaluation.outages import explain_unsteady, group_by_service
 from chaos.evaluation.pressure import is_target_local
-from chaos.evaluation.recovery import compute_slow_s, list_unrecovered
-from chaos.faults.journal import HealFailed, Journal
-from chaos.faults.kinds import FilterFault
+from chaos.faults.journal import Journal
 from chaos.faults.marks import heal_marked, leave_mark, read_drains, read_marks
+from chaos.injector import Injector
 from chaos.limits import (
     compute_time_limits,
     outlast_takeovers,
@@ -48,25 +45,16 @@ from chaos.progress import follow_record
 from chaos.record.help import FRESH_PORTS, HELP, record_later_help
 from chaos.record.history import (
     CLOUDFLARE,
-    DROPPED,
     EMULATED,
     FILE,
     FIRST_ATTEMPT,
     RATES,
-    Aborted,
     DrillHeader,
-    Event,
     EventWriter,
-    FaultEvent,
-    FaultEventStep,
     History,
     HistoryError,
-    Phase,
     Pressure,
-    ProbeResult,
-    StateChange,
     StoredItem,
-    WriteResult,
 )
 from chaos.record.ledger import DrillData, delete_leftovers
 from chaos.record.logs import Events, save_logs
@@ -85,9 +73,10 @@ from chaos.record.services import (
 from chaos.record.shoppers import Shoppers
 from chaos.record.tail import Tail
 from chaos.record.workload import WritePlan
+from chaos.record.writer import DrillRecord
+from chaos.traffic import Traffic
 from clients.kubernetes import REQUEST_TIMEOUT_S
 from common.command import spell
-from common.exits import note_start
 from common.interrupts import noticing_interrupts
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.statusline import LINE
@@ -96,22 +85,13 @@ from environments.model import Machine
 from environments.roles import Role
 from existing.cluster.session import AnySession
 from health.built import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
-from health.part_state import NO_RESPONSE
 from health.roles import RoleSnapshot
 from provisioning.actions.site import create_private_route
 from provisioning.session import Session
-from results.names import WATCHED, name_service
-from results.timers import EDITOR_TIMEOUT_S, NO_OUTAGE, TIMERS, Budget, Timers, after_host_boot, full_recovery
-from results.tolerances import STEADY_S
+from results.names import WATCHED
+from results.timers import NO_OUTAGE, TIMERS, Budget, Timers, after_host_boot, full_recovery
 
-STEADY_TIMEOUT_S = 180.0
-STEADY_CHECK_INTERVAL_S = 0.5
-WRITTEN_WITHIN_S = 0.2  # a result is in its file by then, on a busy machine too
-AFTERWARDS_S = STEADY_S  # so long without a failure ends a round
-AFTERWARDS_MAX_S = 1.5 * EDITOR_TIMEOUT_S  # a write that hangs may time out first; then the next one must succeed
 HEALTHY_TIMEOUT_S, CHECK_INTERVAL_S = 60.0, 2.0
-RECENT_S = 45.0  # no check of a running drill looks at older results, except at failures
-FIRST_RESULTS_TIMEOUT_S = 120.0
 Observer = Callable[[Sequence[Machine]], None]
 
 
@@ -185,14 +165,9 @@ class DrillEngine(ABC, Generic[Data]):
     interrupted: bool = field(default=False, init=False)
     _target: StateReader = field(init=False)
     _monitor: SafetyMonitor = field(init=False)
-    _first_fault_at_s: float = field(default=0.0, init=False)
-    _steady_until_s: float | None = field(default=None, init=False)
-    _slow_s: Mapping[str, float] = field(default_factory=dict, init=False)
-    _shoppers: Shoppers | None = field(default=None, init=False)
-    _silencing: list[PlannedFault] = field(default_factory=list, init=False)
-    _unhealed: list[PlannedFault] = field(default_factory=list, init=False)
-    _has_aborted: bool = field(default=False, init=False)
-    _healing: bool = field(default=False, init=False)
+    _record: DrillRecord = field(init=False)
+    _injector: Injector = field(init=False)
+    _traffic: Traffic = field(init=False)
     _recovery: Budget = field(default=NO_OUTAGE, init=False)
     _local_doubt: str = field(default="", init=False)
 
@@ -201,8 +176,6 @@ class DrillEngine(ABC, Generic[Data]):
         self._clock = WallClock(self.clock_s)
         self._journal = Journal(self.session.state.journal_file)
         self._marks = ExitStack()
-        self._tails = [Tail(self.folder / name) for name in ("probes.jsonl", "writes.jsonl")]
-        self._results: list[ProbeResult | WriteResult] = []
 
     def run(self) -> None:
         """Run the drill. Whatever happens, its faults are undone and the record can be evaluated.
@@ -227,7 +200,7 @@ class DrillEngine(ABC, Generic[Data]):
         if not self.interrupted:
             self._review_record()
         try:
-            if not (self.interrupted or self._has_aborted):
+            if not (self.interrupted or self._record.has_aborted):
                 self._restore_placement()
         except KeyboardInterrupt:
             self.interrupted = True
@@ -253,8 +226,57 @@ class DrillEngine(ABC, Generic[Data]):
         writers = write_plan.writers if write_plan else ()
         intervals_s = probe_plan.intervals_s | {f"write/{writer.kind}": writer.interval_s for writer in writers}
         promised_s = self._read_promised_limits(intervals_s)
-        event_writer = EventWriter.into(self.folder / FILE)
-        event_writer.record(
+        record = self._record = DrillRecord(EventWriter.into(self.folder / FILE), self._clock, self._began_s, self.say)
+        self._record_plan(roles, intervals_s)
+        if self.drill.rounds:
+            self._record_time_limits(context, promised_s)
+        else:
+            for faults in rounds:
+                one_round = replace(context, targets=list_targets([faults]), hold_s=max(f.end_s for f in faults))
+                self._record_time_limits(one_round, promised_s, one_round.targets[0].name)
+        self._injector = Injector(self.session, self._journal, record)
+        self._monitor = SafetyMonitor(
+            self._target,
+            record.events,
+            processes,
+            self.healer,
+            Tail(self.folder / "probes.jsonl"),
+            self._clock,
+            self._get_faulty_since_s,
+            self._injector.list_silenced,
+            lambda: self.interrupted,
+            self._read_owners,
+        )
+        tails = [Tail(self.folder / f"{name}.jsonl") for name in ("probes", "writes")]
+        judged_s = {name: value for name, value in intervals_s.items() if not name.startswith(WATCHED)}
+        try:
+            self._create_write_targets(drill_data)
+            # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
+            with self._monitor.recording_pressure(), exit_stack.pop_all() as running:
+                shoppers = self._open_shop(drill_data)
+                if write_plan:
+                    processes["writes"].send_plan(write_plan.model_copy(update={"shoppers": shoppers}))
+                processes["probes"].send_plan(probe_plan)
+                running.enter_context(self._monitor.running())
+                running.callback(self._heal)  # on exit, faults are undone before the recorders stop
+                self._traffic = Traffic(tails, record, judged_s, self._monitor.wait, shoppers)
+                self._traffic.await_first_results(intervals_s)
+                self._traffic.await_steady()
+                self._run_rounds(rounds)
+                record.start_phase("verification", self._traffic.steady_until_s)
+            for item in self._read_written_data(drill_data):
+                record.events.record(item)
+            record.start_phase("end")
+        except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001 - it is in the record, which is evaluated anyway
+            self.interrupted |= isinstance(error, KeyboardInterrupt)
+            record.abort(_explain_stop(error), failed=isinstance(error, TargetFailed))
+        finally:
+            self._heal()  # a second attempt, if the first one failed or was interrupted
+            record.events.close()
+        self._delete_written_data(drill_data)
+
+    def _record_plan(self, roles: RoleSnapshot, intervals_s: dict[str, float]) -> None:
+        self._record.events.record(
             DrillHeader(
                 drill=self.drill.name,
                 environment=self.session.environment.name,
@@ -265,73 +287,26 @@ class DrillEngine(ABC, Generic[Data]):
                 roles={machine.name: machine.role for machine in self.session.environment.machines},
             )
         )
-        if self.drill.scenario:
-            event_writer.record(StateChange(subject=SCENARIO, state=self.drill.scenario, at_s=self._began_s))
-        for subject, state in self._describe_target(roles).items():
-            event_writer.record(StateChange(subject=subject, state=state, at_s=self._began_s))
-        for text in filter(None, (self.drill.avoids, FRESH_PORTS)):
-            event_writer.record(StateChange(subject=HELP, state=text, at_s=self._began_s))
-        if self.drill.rounds:
-            self._record_time_limits(event_writer, context, promised_s)
-        else:
-            for faults in rounds:
-                one_round = replace(context, targets=list_targets([faults]), hold_s=max(f.end_s for f in faults))
-                self._record_time_limits(event_writer, one_round, promised_s, one_round.targets[0].name)
-        probes = Tail(self.folder / "probes.jsonl")
-        self._monitor = SafetyMonitor(
-            self._target,
-            event_writer,
-            processes,
-            self.healer,
-            probes,
-            self._clock,
-            self._get_faulty_since_s,
-            self._list_silenced,
-            lambda: self.interrupted,
-            self._read_owners,
-        )
-        try:
-            self._create_write_targets(drill_data)
-            # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
-            with self._monitor.recording_pressure(), exit_stack.pop_all() as running:
-                if write_plan:
-                    processes["writes"].send_plan(self._add_shoppers(write_plan, drill_data))
-                processes["probes"].send_plan(probe_plan)
-                running.enter_context(self._monitor.running())
-                running.callback(self._heal, event_writer)  # on exit, faults are undone before the recorders stop
-                self._await_first_results(intervals_s)
-                judged_s = {name: value for name, value in intervals_s.items() if not name.startswith(WATCHED)}
-                self._run_rounds(event_writer, rounds, judged_s)
-                self._start_phase(event_writer, "verification", self._steady_until_s)
-            for item in self._read_written_data(drill_data):
-                event_writer.record(item)
-            self._start_phase(event_writer, "end")
-        except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001 - it is in the record, which is evaluated anyway
-            self.interrupted |= isinstance(error, KeyboardInterrupt)
-            self._abort(event_writer, _explain_stop(error), failed=isinstance(error, TargetFailed))
-        finally:
-            self._heal(event_writer)  # a second attempt, if the first one failed or was interrupted
-            event_writer.close()
-        self._delete_written_data(drill_data)
+        states = [(SCENARIO, self.drill.scenario), *self._describe_target(roles).items()]
+        for subject, state in [*states, (HELP, self.drill.avoids), (HELP, FRESH_PORTS)]:
+            if state:
+                self._record.note(subject, state, self._began_s)
 
     # Upgrades and updates have their own version of the next two methods (`chaos.maintenance`).
 
     def _describe(self, rounds: Sequence[Sequence[PlannedFault]]) -> Sequence[str]:
         return describe_plan(self.session.environment, rounds)
 
-    def _run_rounds(
-        self, event_writer: EventWriter, rounds: Sequence[Sequence[PlannedFault]], intervals_s: Mapping[str, float]
-    ) -> None:
-        self._steady_until_s = self._await_steady(event_writer, intervals_s)
+    def _run_rounds(self, rounds: Sequence[Sequence[PlannedFault]]) -> None:
         for faults in rounds:
             if backup := explain_running_backup(self.session):
                 raise DrillStopped(backup)
-            self._start_phase(event_writer, "fault", self._steady_until_s)
+            self._record.start_phase("fault", self._traffic.steady_until_s)
             pending = [one for fault in faults for one in fault.pending_heals]
             self._marks.enter_context(leave_mark(self.session, pending, self.say))
-            self._inject_and_heal(event_writer, faults)
+            self._inject_and_heal(faults)
             self._marks.close()
-            self._await_recovery(event_writer, intervals_s)
+            self._await_recovery()
 
     # The next methods depend on what the target consists of.
 
@@ -358,7 +333,7 @@ class DrillEngine(ABC, Generic[Data]):
         """The events of Kubernetes that match this field selector."""
 
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
-        """States that are recorded before the first fault, by their subjects."""
+        """States that are recorded before the first fault, by their subjects; empty states are left out."""
         return {}
 
     def _read_owners(self) -> Mapping[str, str]:
@@ -371,9 +346,9 @@ class DrillEngine(ABC, Generic[Data]):
     def _create_write_targets(self, drill_data: Data) -> None:
         """Create what writers and probes need."""
 
-    def _add_shoppers(self, plan: WritePlan, drill_data: Data) -> WritePlan:
-        """The plan with the shoppers of a test shop, whose products this creates."""
-        return plan
+    def _open_shop(self, drill_data: Data) -> Shoppers | None:
+        """The shoppers of a test shop, whose products this method creates."""
+        return None
 
     def _delete_write_targets(self) -> None:
         """Delete that again."""
@@ -420,37 +395,13 @@ class DrillEngine(ABC, Generic[Data]):
             raise NotTested(f"{REFUSED}{backup}; run the drill after the backup")
         return prepared
 
-    def _heal(self, event_writer: EventWriter) -> None:
-        """Undo all faults that are left; if that fails, say how to do it manually."""
-        began_s = time.monotonic()
-        self._silencing.clear()
-        for fault in self._unhealed:
-            self._instruct(fault, healing=True)
-        try:
-            self._journal.heal(self.session)
-        except (HealFailed, OSError, ValueError) as error:
-            self._abort(event_writer, f"healing failed: {error}")
-            return
-        # Recorded afterwards: a full disk is no reason to leave a fault in place.
-        with suppress(HistoryError):
-            while self._unhealed:
-                fault = self._unhealed.pop()
-                record_fault(event_writer, fault, "heal", began_s)
-                record_fault(event_writer, fault, "healed")
+    def _heal(self) -> None:
+        self._injector.undo_all()
 
-    def _abort(self, event_writer: EventWriter, why: str, *, failed: bool = False) -> None:
-        self._has_aborted = True
-        self.say(f"stopping early: {why}")
-        # On a full disk the record stays valid, and shows by itself that it is incomplete.
-        with suppress(HistoryError):
-            event_writer.record(Aborted(reason=why, at_s=time.monotonic(), failed=failed), durable=True)
-
-    def _record_time_limits(
-        self, event_writer: EventWriter, context: BudgetContext, promised_s: Mapping[str, float], machine: str = ""
-    ) -> None:
-        event_writer.record(StateChange(subject=TIMERS, state=str(context.timers), at_s=time.monotonic()))
+    def _record_time_limits(self, context: BudgetContext, promised_s: Mapping[str, float], machine: str = "") -> None:
+        self._record.note(TIMERS, str(context.timers))
         for limit in compute_time_limits(self.session.environment, self.drill, context, promised_s):
-            event_writer.record(limit.model_copy(update={"machine": machine}))
+            self._record.events.record(limit.model_copy(update={"machine": machine}))
 
     def _review_record(self) -> None:
         """Note a doubt, and save logs after a broken rule. The result needs neither, so no error ends the run."""
@@ -491,60 +442,10 @@ class DrillEngine(ABC, Generic[Data]):
             why = str(error) or "interrupted"
             self.say(f"what the drill wrote could not be deleted; the next drill deletes it: {why}")
 
-    def _await_first_results(self, services: Collection[str]) -> None:
-        """Wait for the first result of each probe and each writer; raises DeadlineExceeded."""
-        missing = set(services)
-
-        def has_all_results() -> bool:
-            self._monitor.wait()
-            missing.difference_update(group_by_service(self._read_results(), missing))
-            if missing:
-                raise NotYet(f"no result yet: {'; '.join(map(name_service, sorted(missing)))}")
-            return True
-
-        poll("probes and writers running", has_all_results, timeout_s=FIRST_RESULTS_TIMEOUT_S, interval_s=0.2)
-
-    def _await_steady(self, event_writer: EventWriter, intervals_s: Mapping[str, float]) -> float:
-        """Wait until no probe has failed for `STEADY_S`; this is the steady phase. Returns the time at which it ended.
-
-        The baseline is measured in exactly this time. Raises DeadlineExceeded with the service that failed.
-        """
-        first_s, last_reason = self._start_phase(event_writer, "steady"), ""
-        self._monitor.wait(STEADY_S + WRITTEN_WITHIN_S)
-
-        def steady() -> tuple[float, float]:
-            nonlocal last_reason
-            # The first fault meets an order that has just begun, however seldom shoppers come.
-            self._monitor.wait(self._shoppers.get_time_to_order_s() if self._shoppers else 0.0)
-            ended_s = time.monotonic() - WRITTEN_WITHIN_S
-            began_s = ended_s - STEADY_S if last_reason else first_s
-            if why := explain_unsteady(self._read_results(), (began_s, ended_s), intervals_s):
-                if why.partition(":")[0] != last_reason.partition(":")[0]:  # one line for a service
-                    self.say(f"not steady yet: {why}")
-                last_reason = why
-                raise NotYet(why)
-            return began_s, ended_s
-
-        began_s, ended_s = poll(
-            "a steady target", steady, timeout_s=STEADY_TIMEOUT_S, interval_s=STEADY_CHECK_INTERVAL_S
-        )
-        if last_reason:  # the phase was recorded too early; the record's last one of this name counts
-            self._start_phase(event_writer, "steady", began_s)
-        probes = group_by_service(self._results, intervals_s)
-        self._slow_s = {service: compute_slow_s(own, (began_s, ended_s)) for service, own in probes.items()}
-        return ended_s
-
-    def _read_results(self) -> Sequence[Event]:
-        """The results of probes and writers in the last RECENT_S, and all earlier failures."""
-        since_s = time.monotonic() - RECENT_S
-        new = [one for tail in self._tails for one in tail.read() if isinstance(one, ProbeResult | WriteResult)]
-        self._results = [result for result in (*self._results, *new) if result.ended_s >= since_s or result.error]
-        return self._results
-
-    def _inject_and_heal(self, event_writer: EventWriter, faults: Sequence[PlannedFault]) -> None:
+    def _inject_and_heal(self, faults: Sequence[PlannedFault]) -> None:
         """Inject each fault and undo it, both on time."""
         began_s = time.monotonic()
-        self._first_fault_at_s = self._first_fault_at_s or began_s
+        self._injector.first_fault_at_s = self._injector.first_fault_at_s or began_s
         changes = [
             *((fault.step.after_s, False, at) for at, fault in enumerate(faults)),
             *((fault.end_s, True, at) for at, fault in enumerate(faults)),
@@ -552,72 +453,29 @@ class DrillEngine(ABC, Generic[Data]):
         for due_s, healing, at in sorted(changes):
             if healing:
                 self._hold(began_s, began_s + due_s)
-                self._undo(event_writer, faults[at])
+                self._injector.undo(faults[at])
                 continue
             self._monitor.wait(began_s + due_s - time.monotonic())
-            if (started_s := self._inject(event_writer, faults[at])) is not None:
+            if (started_s := self._inject(faults[at])) is not None:
                 began_s = started_s - due_s  # the wait for its start does not shorten the fault
 
-    def _inject(self, event_writer: EventWriter, fault: PlannedFault) -> float | None:
-        """Returns when the fault started, if the drill had to wait for that."""
-        self._journal.add(fault.pending_heals)
-        self._instruct(fault, healing=False)
-        started_s = fault.kind.await_start(self.session, fault.targets)
-        record_fault(event_writer, fault, "inject", started_s or 0.0)
-        self._unhealed.append(fault)
-        fault.kind.inject_all(self.session, fault.targets)
-        record_fault(event_writer, fault, "injected")
-        self.say(f"injected {fault.kind.name} of {fault.label} for {fault.step.hold_s:g} s")
+    def _inject(self, fault: PlannedFault) -> float | None:
+        """Returns when the fault started, if the drill had to wait for the start."""
+        started_s = self._injector.inject(fault)
         if fault.kind.name in SILENCING_FAULTS:
-            self._silencing.append(fault)
             self._monitor.check_effect()
         if self.observe:
             self.observe(fault.machines)
         return started_s
 
-    def _instruct(self, fault: PlannedFault, *, healing: bool) -> None:
-        if instruction := fault.kind.instruct(self.session.environment, healing=healing):
-            self.say(f">>> {instruction}")
-
-    def _undo(self, event_writer: EventWriter, fault: PlannedFault) -> None:
-        self._healing = True
-        self._silencing = [other for other in self._silencing if other is not fault]
-        self._instruct(fault, healing=True)
-        record_fault(event_writer, fault, "heal")
-        self._journal.heal(self.session, fault.pending_heals)
-        record_fault(event_writer, fault, "healed")
-        self._unhealed.remove(fault)
-        self._healing = False
-        if isinstance(fault.kind, FilterFault):
-            try:
-                count = str(fault.kind.count_dropped(self.session, fault.targets))
-            except (*UNREACHABLE_ERRORS, ValueError) as error:
-                count = f"{NO_RESPONSE}{type(error).__name__}"
-            label = label_fault(fault.kind.name, [machine.name for machine in fault.machines])
-            event_writer.record(StateChange(subject=f"{DROPPED}{label}", state=count, at_s=time.monotonic()))
-
-    def _list_silenced(self) -> list[Machine]:
-        return [machine for fault in self._silencing for machine in fault.machines]
-
     def _get_faulty_since_s(self) -> float | None:
-        """When the first fault was injected; None unless a fault is waiting to be undone."""
-        return self._first_fault_at_s if len(self._unhealed) > self._healing else None
+        return self._injector.get_faulty_since_s()
 
-    def _await_recovery(self, event_writer: EventWriter, services: Collection[str]) -> None:
-        """Wait until the target is healthy, then until all has worked for AFTERWARDS_S; raises TargetFailed."""
-        repaired_s = self._start_phase(event_writer, "redundancy")
+    def _await_recovery(self) -> None:
+        """Wait until the target is healthy, and then until every service works; raises TargetFailed."""
+        repaired_s = self._record.start_phase("redundancy")
         self._await_healthy()
-        self._start_phase(event_writer, "afterwards")
-        self._monitor.wait(AFTERWARDS_S + WRITTEN_WITHIN_S)
-
-        def recovered() -> bool:
-            self._monitor.wait()
-            self._steady_until_s = time.monotonic() - WRITTEN_WITHIN_S  # the next phase starts where this check ends
-            since_s = self._steady_until_s - AFTERWARDS_S
-            return not list_unrecovered(self._read_results(), services, since_s, self._slow_s, repaired_s)
-
-        with suppress(DeadlineExceeded):  # the record shows which service did not recover
-            poll("every service", recovered, timeout_s=AFTERWARDS_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)
+        self._traffic.await_recovered(repaired_s)
 
     def _await_healthy(self) -> None:
         healthy = self._monitor.check_healthy
@@ -630,16 +488,6 @@ class DrillEngine(ABC, Generic[Data]):
                 f"expected a healthy target within {self._recovery.total_s:.0f} s ({self._recovery}), "
                 f"found {error.last_state}"
             ) from error
-
-    def _start_phase(self, event_writer: EventWriter, name: str, at_s: float | None = None) -> float:
-        """Start a phase, now or at a moment that has just passed; returns that moment."""
-        note_start()
-        self._clock.record_step(event_writer)
-        values = {"name": name, "at_s": at_s or time.monotonic(), "clock_offset_s": self._clock.offset_s}
-        phase = Phase.model_validate(values)
-        event_writer.record(phase, durable=True)
-        self.say(f"{phase.at_s - self._began_s:6.1f} s  {name}")
-        return phase.at_s
 
 
 @dataclass
@@ -669,12 +517,7 @@ class DrillRun(DrillEngine[DrillData]):
 
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
         is_emulated = roles.caches and (edge := self.session.environment.edge) and edge.api_url
-        states = {
-            CLOUDFLARE: EMULATED if is_emulated else "",
-            RATES: self._rates.reason,
-            FIRST_ATTEMPT: self.first_doubt,
-        }
-        return {subject: state for subject, state in states.items() if state}
+        return {CLOUDFLARE: EMULATED if is_emulated else "", RATES: self._rates.reason, FIRST_ATTEMPT: self.first_doubt}
 
     def _plan(self, roles: RoleSnapshot, timers: Timers) -> Sequence[Sequence[PlannedFault]]:
         self.drill, rounds = plan_drill(self.session, self.drill, roles, timers, self.seed)
@@ -715,12 +558,11 @@ class DrillRun(DrillEngine[DrillData]):
                 if error.status != 409:  # exists already
                     raise
 
-    def _add_shoppers(self, plan: WritePlan, drill_data: DrillData) -> WritePlan:
+    def _open_shop(self, drill_data: DrillData) -> Shoppers | None:
         if not self.session.environment.wordpress.test_shop:
-            return plan
+            return None
         self.say("warming up the test shop")
-        self._shoppers = drill_data.shop.open().model_copy(update={"interval_s": self._rates.order_interval_s})
-        return plan.model_copy(update={"shoppers": self._shoppers})
+        return drill_data.shop.open().model_copy(update={"interval_s": self._rates.order_interval_s})
 
     def _delete_write_targets(self) -> None:
         # Unlike a deletion by name, this is no error if there is none.
@@ -735,15 +577,3 @@ class DrillRun(DrillEngine[DrillData]):
     def _list_events(self, selector: str) -> Events:
         events = self._target.cluster.core.list_event_for_all_namespaces
         return list_items(partial(events, field_selector=selector))
-
-
-def record_fault(event_writer: EventWriter, fault: PlannedFault, step: FaultEventStep, at_s: float = 0.0) -> None:
-    """Record that a change to machines has started or finished, at `at_s` or now. A failed change never finishes."""
-    event = FaultEvent(
-        step=step,
-        name=fault.kind.name,
-        targets=tuple(machine.name for machine in fault.machines),
-        at_s=at_s or time.monotonic(),
-        host=fault.kind.host,
-    )
-    event_writer.record(event, durable=True)

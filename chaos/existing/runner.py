@@ -23,11 +23,12 @@ from chaos.limits import read_promised_limits
 from chaos.monitor import DrillStopped
 from chaos.planning import DrillNotStarted, PlannedFault
 from chaos.record import services
-from chaos.record.history import PREDICTION, EventWriter, StoredItem
+from chaos.record.history import PREDICTION, StoredItem
 from chaos.record.logs import Events
 from chaos.record.probe import AnyProbe, ClusterProbe, ProbePlan, UrlProbe
 from chaos.record.workload import AnyWriter, PostWriter, UploadWriter, WritePlan, write_item
-from chaos.runner import CHECK_INTERVAL_S, WRITTEN_WITHIN_S, DrillEngine, DrillRun, TargetFailed, WrittenData
+from chaos.runner import CHECK_INTERVAL_S, DrillEngine, DrillRun, TargetFailed, WrittenData
+from chaos.traffic import WRITTEN_WITHIN_S
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from existing.advice.prediction import Predictor
@@ -126,7 +127,7 @@ class SiteDrillRun(DrillEngine[SiteData]):
     def _describe_target(self, roles: RoleSnapshot) -> Mapping[str, str]:
         return {PREDICTION: json.dumps(self._predicted.to_record())} if self._predicted else {}
 
-    def _inject(self, event_writer: EventWriter, fault: PlannedFault) -> float | None:
+    def _inject(self, fault: PlannedFault) -> float | None:
         """Minutes may have passed since the plan."""
         try:
             self._safe_s = self._gate.check_fault(fault, ends_early=not self.drill.scenario)
@@ -135,11 +136,11 @@ class SiteDrillRun(DrillEngine[SiteData]):
             raise
         self._gate.note_fault([machine.name for machine in fault.machines])
         checked_s = time.monotonic()
-        return super()._inject(event_writer, fault) or checked_s
+        return super()._inject(fault) or checked_s
 
-    def _heal(self, event_writer: EventWriter) -> None:
-        super()._heal(event_writer)
-        if self._first_fault_at_s and not self._refusal:
+    def _heal(self) -> None:
+        super()._heal()
+        if self._injector.first_fault_at_s and not self._refusal:
             with suppress(OSError):  # the start of the fault is noted already
                 self._gate.note_fault(())
 
@@ -257,7 +258,8 @@ class SiteDrillRun(DrillEngine[SiteData]):
             if time.monotonic() - began_s > self._safe_s:
                 raise DrillStopped("Kubernetes would evict a Pod that may have data, if the fault lasted any longer")
             now_s = time.monotonic() - WRITTEN_WITHIN_S
-            return not explain_unsteady(self._read_results(), (now_s - drills.SERVED_S, now_s), self._limited_s)
+            results = self._traffic.read_results()
+            return not explain_unsteady(results, (now_s - drills.SERVED_S, now_s), self._limited_s)
 
         if (step := self.drill.steps[0]).fault == DRAIN.name:
             self._await_drained(step.selector)

@@ -9,6 +9,7 @@ from typing import Any
 from chaos.record.history import LOGS
 from common import background
 from common.quotes import shorten
+from common.scripts import read_script
 from environments.model import Machine
 from existing.cluster.session import AnySession
 from health.built import MALFORMED_ERRORS, UNREACHABLE_ERRORS
@@ -16,13 +17,6 @@ from results.redaction import Redactor
 
 BEFORE_S, AFTER_S = 15.0, 10.0  # a cause comes before the failure, and may be logged after it
 TIMEOUT_S, LINES_MAX = 30.0, 100
-# kubelet, containerd and keepalived log everything with one priority, so the text decides, too. Of lines that differ
-# only in their numbers, the first three are kept.
-JOURNAL = """
-show() {{ journalctl --since @{since:.0f} --until @{until:.0f} --utc -q --no-pager --no-hostname -o short-iso "$@"; }}
-{{ show -p warning; show | grep -iE 'error|fail|timed out|Entering [A-Z]+ STATE|: [EWF][0-9]{{4}} '; }} |
-  grep -v ' sudo\\[' | sort -u | awk '{{ text = $0; gsub(/[0-9]+/, "", text) }} ++seen[text] <= 3' | head -n {lines}
-"""
 # It is no warning when kubelet stops a container, even after failed liveness probes.
 EVENT_SELECTORS = ("type=Warning", "type=Normal,reason=Killing")
 Events = Sequence[Mapping[str, Any]]
@@ -36,7 +30,7 @@ def save_logs(
     `list_events` takes a field selector.
     """
     since_s, until_s = span[0] - BEFORE_S, span[1] + AFTER_S
-    script = JOURNAL.format(since=since_s, until=until_s, lines=LINES_MAX)
+    script = read_script(__file__, "journal.sh", round(since_s), round(until_s), LINES_MAX)
 
     def read_events() -> list[str]:
         events = [event for selector in EVENT_SELECTORS for event in list_events(selector)]

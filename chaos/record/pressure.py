@@ -16,6 +16,7 @@ from chaos.record.history import Pressure
 from clients.ssh import Unreachable
 from common import background
 from common.core_speed import measure_core_speed
+from common.scripts import read_script
 from existing.cluster.session import AnySession
 
 INTERVAL_S, RECONNECT_S = 2.0, 6.0
@@ -25,15 +26,7 @@ FILES = (
     *(f"/proc/pressure/{resource}" for resource in ("cpu", "io", "memory")),
     *(f"{root}/cpu.stat" for root in ("/sys/fs/cgroup", "/sys/fs/cgroup/unified")),  # the second beside cgroup v1
 )
-# For each line that it reads, it prints one with the name and the content of each file. It starts no program.
-SCRIPT = f"""
-while read -r _; do
-  for file in {" ".join(FILES)}; do
-    mapfile -t lines < $file && printf '%s ' $file "${{lines[@]}}"
-  done
-  echo
-done
-"""
+SCRIPT = read_script(__file__, "pressure.sh", *FILES)
 COUNTERS = {
     "cpu_wait_us": r"/pressure/cpu some [^/]*?total=(\d+)",
     # `full`: no task could work. Some task waits for a disk whenever a file is written.

@@ -33,6 +33,7 @@ from clients.ssh import Shell
 from common.own_pages import find_own_pages
 from common.page import Listing, explain_incomplete_page, find_passages
 from common.poll import DeadlineExceeded, NotYet, poll
+from common.scripts import read_script
 from environments.layout import LABELS
 from environments.model import Environment, Machine
 from environments.roles import Role
@@ -42,7 +43,7 @@ from health.roles import RoleSnapshot
 from provisioning.actions.ndb import NdbCluster
 from provisioning.actions.site import VOLUME
 from provisioning.actions.sql_node import PORT as SQL_PORT
-from provisioning.nas.jobs import AS_SITE
+from provisioning.nas.jobs import AS_SITE_ARGV
 from results.services import ORIGIN, PAGES, PUBLIC_LONG_TIMEOUT, READER_OF
 from results.timers import EDITOR_TIMEOUT_S
 from results.tolerances import PAGE_RESPONSE_MAX_S
@@ -64,65 +65,6 @@ CONFIG_MAP = "haproof-drill"  # the name of the ConfigMap that the API probes re
 # They write to these in turn: one for each request that may be pending.
 CONFIG_MAPS = (CONFIG_MAP, *(f"{CONFIG_MAP}-{number}" for number in range(1, 22)))
 VOLUME_MOUNTS = f"/var/lib/kubelet/pods/*/volumes/kubernetes.io~nfs/{VOLUME}"
-# Scripts for SshProbe: each prints one line for each line that it reads. LOOP calls the script's function `check`; the
-# command `otherwise` runs after a failed check, and `end` after the last line. Scripts use bash's own TCP and UDP, as
-# starting a program costs time. Double braces are for str.format.
-LOOP = """
-while read -r _; do
-  if output=$(check 2>&1); then echo ok; else echo "${{output:-failed}}" | head -n 1; {otherwise} fi
-done
-{end}
-"""
-# A search for the replica starts programs that take a tenth of a second of processor time, so two seconds pass between
-# searches: three workers that search without a pause keep a small host busy when it starts again.
-REPLICA = (
-    """
-searched=-2
-find_address() {{
-  ((SECONDS >= searched + 2)) || return
-  local id; id=$(crictl pods -q --state ready {labels} | head -n 1)
-  address=$(test -z "$id" || crictl inspectp -o go-template --template '{{{{.status.network.ip}}}}' "$id")
-  searched=$SECONDS
-}}
-check() {{
-  test "$address" || {{ echo 'no replica is ready here'; return 1; }}
-  exec 3<>"/dev/tcp/$address/80" || return 1
-  printf 'GET {path} HTTP/1.0\\r\\nHost: {host}\\r\\n\\r\\n' >&3
-  read -r -t 4 line <&3 || {{ echo 'no response within 4 s'; return 1; }}
-  [[ $line == *' 200 '* ]] || {{ echo "$line"; return 1; }}
-}}
-find_address
-"""
-    + LOOP
-)
-FILES = (
-    """
-own=.haproof-probe-$HOSTNAME
-enter() {{
-  set -- {mounts}; cd "$1" 2>/dev/null
-}}
-check() {{
-  enter || {{ echo 'NOT_MOUNTED'; return 1; }}
-  {check}
-}}
-""".replace("NOT_MOUNTED", NOT_MOUNTED)
-    + LOOP
-)
-READ = "test ! -e .haproof-no-$RANDOM$RANDOM"  # a new name, so that the server must be asked and no cache responds
-WRITE = "dd if=/dev/urandom of=$own bs=64 count=1 conv=fsync status=none"
-# A DNS query for the address of `kube-dns.kube-system.svc.cluster.local` (RFC 1035, section 4.1).
-NAMES = (
-    """
-header='\\x12\\x34\\x01\\0\\0\\x01\\0\\0\\0\\0\\0\\0'
-name='\\x08kube-dns\\x0bkube-system\\x03svc\\x07cluster\\x05local\\0'
-check() {{
-  exec 3<>/dev/udp/{server}/53 || return 1
-  printf "$header$name"'\\0\\x01\\0\\x01' >&3
-  read -r -t 2 -N 1 _ <&3 || {{ echo 'no response within 2 s'; return 1; }}
-}}
-"""
-    + LOOP
-)
 
 
 def plan_probes(
@@ -318,10 +260,8 @@ def _database_probes(environment: Environment, ndb: NdbCluster) -> list[SqlProbe
 
 def create_replica_probe(environment: Environment, shell: Shell, worker: Machine) -> SshProbe:
     """Probes the site's replica on a worker, from that worker."""
-    labels = " ".join(f"--label {key}={value}" for key, value in LABELS.items())
-    script = REPLICA.format(
-        labels=labels, path=PATH, host=environment.wordpress.vip, otherwise="find_address;", end="true"
-    )
+    labels = (f"--label={key}={value}" for key, value in LABELS.items())
+    script = read_script(__file__, "probe.sh", "replica", PATH, environment.wordpress.vip, *labels)
     return SshProbe(
         service=f"pod/{worker.name}",
         command=build_ssh_command(shell, worker, script),
@@ -335,22 +275,20 @@ def _file_and_dns_probes(
     environment: Environment, shell: Shell, cluster: Cluster, worker: Machine
 ) -> tuple[SshProbe, ...]:
     dns_service = cluster.core.read_namespaced_service("kube-dns", "kube-system", _request_timeout=REQUEST_TIMEOUT_S)
-    user = f"{AS_SITE} " if environment.nfs.server else ""  # a NAS squashes root
-    scripts = {
-        "nfs/read": FILES.format(mounts=VOLUME_MOUNTS, check=READ, otherwise="", end="true"),
-        "nfs/write": FILES.format(
-            mounts=VOLUME_MOUNTS, check=user + WRITE, otherwise="", end=f"enter && {user}rm -f $own"
-        ),
-        "dns": NAMES.format(server=dns_service.spec.cluster_ip, otherwise="", end="true"),
+    user = AS_SITE_ARGV if environment.nfs.server else ()  # a NAS squashes root
+    arguments = {
+        "nfs/read": ("read", VOLUME_MOUNTS, NOT_MOUNTED),
+        "nfs/write": ("write", VOLUME_MOUNTS, NOT_MOUNTED, *user),
+        "dns": ("dns", dns_service.spec.cluster_ip),
     }
     return tuple(
         SshProbe(
             service=service,
-            command=build_ssh_command(shell, worker, script),
+            command=build_ssh_command(shell, worker, read_script(__file__, "probe.sh", *words)),
             interval_s=SLOW_INTERVAL_S,
             timeout_s=3,
         )
-        for service, script in scripts.items()
+        for service, words in arguments.items()
     )
 
 

@@ -16,7 +16,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from chaos import monitor, runner
+from chaos import monitor, runner, traffic
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
@@ -265,7 +265,7 @@ def fake_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeTarget:
     durations_s |= {"CHECK_INTERVAL_S": 0.05, "AFTERWARDS_MAX_S": 1.0}
     durations_s |= {"HEALTHY_TIMEOUT_S": 0.2, "STEADY_TIMEOUT_S": 2.0}
     for name, duration_s in durations_s.items():
-        monkeypatch.setattr(runner, name, duration_s)
+        monkeypatch.setattr(runner if hasattr(runner, name) else traffic, name, duration_s)
     for name in ("CHECK_INTERVAL_S", "ROLES_CHECK_INTERVAL_S", "VISITORS_CHECK_INTERVAL_S"):
         monkeypatch.setattr(monitor, name, 0.05)
     return fake_target
@@ -373,7 +373,7 @@ def test_failure_during_steady_check_does_not_count(fake_target: FakeTarget, mon
         return reason
 
     fake_target.get_probe_error = fail_once
-    monkeypatch.setattr(runner, "explain_unsteady", explain_slowly)
+    monkeypatch.setattr(traffic, "explain_unsteady", explain_slowly)
     result = fake_target.run()
     assert result.finding.verdict is Verdict.PROVEN, result.finding.reason
 
@@ -389,7 +389,7 @@ def test_drill_without_steady_phase_is_inconclusive(fake_target: FakeTarget) -> 
 
 def test_drill_names_writer_without_any_result(fake_target, monkeypatch):
     runner.plan_writes().writers.append(SimpleNamespace(kind="upload", interval_s=INTERVAL_S))
-    monkeypatch.setattr(runner, "FIRST_RESULTS_TIMEOUT_S", 2.0)
+    monkeypatch.setattr(traffic, "FIRST_RESULTS_TIMEOUT_S", 2.0)
     finding = fake_target.run().finding
     assert finding.verdict is Verdict.INCONCLUSIVE
     assert "last seen: no result yet: uploads by editors" in finding.reason

@@ -17,6 +17,7 @@ from clients import pods
 from clients.proxmox import Vm
 from clients.ssh import CommandResult
 from common.poll import NotYet
+from common.scripts import read_script
 from environments.model import Machine
 from environments.roles import Role
 from health import built as target_state
@@ -218,9 +219,7 @@ def test_table_accepts_duplicate_rows() -> None:
 def test_files_are_probed_on_worker_with_two_replicas(tmp_path: Path) -> None:
     for replica in ("a", "b"):
         (tmp_path / replica / "volume").mkdir(parents=True)
-    script = services.FILES.format(
-        mounts=f"{tmp_path}/*/volume", check=services.WRITE, otherwise="", end="enter && rm -f $own"
-    )
+    script = read_script(services.__file__, "probe.sh", "write", f"{tmp_path}/*/volume", services.NOT_MOUNTED)
     result = subprocess.run(["bash", "-c", script], input="one\ntwo\n", capture_output=True, text=True, check=True)
     assert result.stdout.split() == ["ok", "ok"]
     assert not list(tmp_path.rglob(".haproof*"))
@@ -245,7 +244,7 @@ def test_small_host_gets_fewer_probes_but_as_many_pages() -> None:
 def test_replica_is_not_searched_at_each_probe(tmp_path: Path) -> None:
     searches = tmp_path / "searches"
     env = create_programs(tmp_path, crictl=f"echo >> {searches}")
-    script = services.REPLICA.format(labels="", path="/", host="site", otherwise="find_address;", end="true")
+    script = read_script(services.__file__, "probe.sh", "replica", "/", "site")
     result = subprocess.run(["bash", "-c", script], input="\n" * 5, env=env, capture_output=True, text=True, check=True)
     assert result.stdout.splitlines() == ["no replica is ready here"] * 5
     assert searches.read_text() == "\n"

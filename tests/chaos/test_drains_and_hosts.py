@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos import runner
+from chaos import traffic
 from chaos.evaluation.report import format_result, write_report
 from chaos.existing import drills
 from chaos.existing.gate import FaultRefused, Gate
@@ -71,7 +71,7 @@ def is_cordoned(site):
 @pytest.mark.parametrize("is_blocked", [False, True])
 def test_drain_passes_or_names_its_budget(site, monkeypatch, is_blocked):
     shorten_drills(monkeypatch)
-    monkeypatch.setattr(runner, "AFTERWARDS_S", 2)
+    monkeypatch.setattr(traffic, "AFTERWARDS_S", 2)
     selector = {"matchExpressions": [{"key": "app", "operator": "In", "values": ["press"]}]}
     budgets = [
         {"metadata": {"namespace": one, "name": "keep"}, "spec": {"selector": selector}} for one in ("a", "blog")

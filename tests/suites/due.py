@@ -18,7 +18,14 @@ PRODUCT = (
     *("clients/*", "health/*", "results/*"),
 )
 BUILD = ("provisioning/actions/*", "provisioning/nodes/*", "provisioning/bringup.py", "provisioning/build.py")
-FAULTS = ("chaos/faults/*", "chaos/runner.py", "chaos/drills.py", "chaos/schedule.py")
+FAULTS = (
+    "chaos/faults/*",
+    "chaos/*runner.py",
+    "chaos/injector.py",
+    "chaos/traffic.py",
+    "chaos/drills.py",
+    "chaos/schedule.py",
+)
 JUDGE = ("chaos/evaluation/*", "chaos/record/*", "chaos/budgets.py", "results/timers.py", "results/tolerances.py")
 CACHE = ("provisioning/page_cache/*", "*/page-cache*", "*/page_cache.py", "environments/cached.toml")
 HOSTS = ("*/hosts.py", "*/proxmox_ha.py", "lab/pve/*", "environments/cluster.toml")
@@ -42,7 +49,7 @@ SUBJECTS = {
     "hypervisor-lost": (*HOSTS, *FAULTS, *JUDGE),
     "hypervisor-emptied": (*HOSTS, *FAULTS, *JUDGE),
     "splits": (*FAULTS, *JUDGE, "provisioning/nodes/*"),
-    "slow-cores": (*JUDGE, "chaos/runner.py"),
+    "slow-cores": (*JUDGE, "chaos/runner.py", "chaos/traffic.py"),
     "ruler": JUDGE,
     "drills": (*FAULTS, *JUDGE, "features/chaos/*", "steps/drills.py", *BUILD),
     "sabotage-checks": SCENARIOS,

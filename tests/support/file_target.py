@@ -16,7 +16,7 @@ from unittest.mock import Mock
 
 from certificate import versions
 from certificate.run import front_page
-from chaos import monitor, runner
+from chaos import monitor, runner, traffic
 from chaos.record.history import EventWriter, ProbeResult, StateChange, StoredItem, WriteResult
 from clients.local_state import State
 from environments.load import find_environment, load_environment
@@ -170,7 +170,7 @@ def install():
     runner.choose_rates = lambda _, lowest: runner.Rates(20)
     runner.plan_probes = lambda target, *_: plan(target.session.environment, probed=PROBED)
     runner.plan_writes = lambda environment, *_: plan(environment, written=WRITTEN)
-    runner.STEADY_S, runner.AFTERWARDS_S, runner.CHECK_INTERVAL_S = 0.6, 0.3, 0.1
+    traffic.STEADY_S, traffic.AFTERWARDS_S, runner.CHECK_INTERVAL_S = 0.6, 0.3, 0.1
 
 
 if __name__ == "sitecustomize":
