@@ -79,7 +79,7 @@ class SafetyMonitor:
     _listing: threading.Lock = field(default_factory=threading.Lock, init=False)
     _reason: str = field(default="", init=False)
     _states: dict[str, str] = field(default_factory=dict, init=False)
-    _parts: Mapping[str, str] = field(default_factory=dict, init=False)
+    _parts: Mapping[str, PartState] = field(default_factory=dict, init=False)
     _failed_checks: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
@@ -152,12 +152,12 @@ class SafetyMonitor:
         self._reason = self._reason or why
         self._unsafe.set()
 
-    def _record(self, states: Mapping[str, str]) -> None:
+    def _record(self, states: Mapping[str, PartState | str]) -> None:
         """Record the states that have changed."""
         for name, state in states.items():
-            if self._states.get(name) != state:
-                self._states[name] = state
-                self.event_writer.record(StateChange(subject=name, state=state, at_s=time.monotonic()))
+            if self._states.get(name) != (text := str(state)):
+                self._states[name] = text
+                self.event_writer.record(StateChange(subject=name, state=text, at_s=time.monotonic()))
 
     def _check_parts(self) -> None:
         self._parts = self.target.states()

@@ -8,7 +8,7 @@ from diagnosis.cause import Cause
 from diagnosis.replicas import ROOT, Replica, Stage
 from environments.model import Environment
 from environments.roles import Role
-from health.part_state import to_state
+from health.part_state import PartState
 from provisioning.nas.jobs import RUN_ON_FILES
 from provisioning.nodes.job import SITE_OWNER
 from provisioning.target import manual
@@ -20,13 +20,13 @@ OPTIONAL = re.compile(
 PLAIN = re.compile(r"[\w./-]+", re.ASCII)
 
 
-def explain_code(environment: Environment, replica: Replica, problem: str) -> Cause:
+def explain_code(environment: Environment, replica: Replica, problem: PartState) -> Cause:
     """Why a replica that reaches its files and its database responds with `problem`."""
     log, rendering = select_errors(replica.log), replica.rendering
     response = [f"the response: {shorten(replica.shown)}"] if replica.shown else []
     logged = [f"log of {replica.name}: {line}" for line in log]
     evidence = response + logged
-    if to_state(problem).is_late:
+    if problem.is_late:
         what = f"PHP does not respond in time on {replica.node}, although its files and its database do"
         return Cause(what, (), certain=False, evidence=tuple(evidence))
     fatal = next((line for line in log if re.search(r"PHP (Fatal|Parse) error", line)), "").partition("\\n")[0]

@@ -24,24 +24,15 @@ from common import background
 from common.errors import ActionFailed
 from common.quotes import select_errors
 from common.timeouts import is_timeout
-from diagnosis.cause import (
-    API_SERVER,
-    CLUSTER_PARTS,
-    CRASHING,
-    ETCD,
-    MASKED,
-    Analysis,
-    Checks,
-    Conclusion,
-    MachineReport,
-    Trace,
-)
+from diagnosis.answer import conclude, knows_cause, lacks_required_machines
+from diagnosis.cause import API_SERVER, CRASHING, ETCD, MASKED, Checks, Conclusion, Findings, MachineReport, Trace
+from diagnosis.rules import CLUSTER_PARTS
 from diagnosis.trace import Tracer
 from environments.model import Environment, Machine
 from environments.roles import Role
 from health.built import TargetState, list_moving_addresses, list_parts, run_check
 from health.front_page import VISIT_TIMEOUT_S
-from health.part_state import HEALTHY_STATE, UNFINISHED, PartState, to_state
+from health.part_state import HEALTHY_STATE, UNFINISHED, PartState
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.disks import build_disk_script, build_stall_script, parse_disks, parse_stall
 from provisioning.edge.publish import TunnelDeclared
@@ -135,7 +126,7 @@ def get_process_age_s() -> float:
 def diagnose(session: Session, env: str, timeout_s: float, say: Say | None = None) -> tuple[Conclusion, Checks]:
     """Run all checks; returns the answer without secrets, and their results. `env` is as on the command line."""
     checked = run_checks(session, timeout_s, env, say)
-    answer, hide = Analysis(session.environment, env, checked).answer(), Redactor.of(session.environment).text
+    answer, hide = conclude(Findings(session.environment, env, checked)), Redactor.of(session.environment).text
     return replace(answer, sentence=hide(answer.sentence), evidence=tuple(map(hide, answer.evidence))), checked
 
 
@@ -156,18 +147,18 @@ def run_checks(session: Session, timeout_s: float, env: str = "", say: Say | Non
         while True:
             wait(running.values(), min(PROGRESS_S, deadline_s - time.monotonic()))
             results |= {name: running.pop(name).result() for name in list(running) if running[name].done()}
-            analysis, left_s = Analysis(environment, env, _collect(session, results)), deadline_s - time.monotonic()
+            found, left_s = Findings(environment, env, _collect(session, results)), deadline_s - time.monotonic()
             # With a broken control-plane node, Kubernetes may never respond.
-            is_known = analysis.knows_cause and running.keys() <= {*CLUSTER_PARTS, LOCK}
-            if left_s <= 0 or is_known or (analysis.lacks_required_machines and READERS not in running):
-                return analysis.checks
+            is_known = knows_cause(found) and running.keys() <= {*CLUSTER_PARTS, LOCK}
+            if left_s <= 0 or is_known or (lacks_required_machines(found) and READERS not in running):
+                return found.checks
             if not running:
                 break
             if say:
                 say(f"Waiting up to {left_s:.0f} s for: {_name_some(list(running))}")
         if left_s < VISIT_TIMEOUT_S or not any(map(_is_open, results.values())):
             break
-    return analysis.checks
+    return found.checks
 
 
 def _create_checks(session: Session, env: str, timeout_s: float) -> Mapping[str, Callable[[], object]]:
@@ -195,8 +186,8 @@ def _create_checks(session: Session, env: str, timeout_s: float) -> Mapping[str,
 def _is_open(result: object) -> bool:
     """Whether a check has ended without saying how its part is."""
     match result:
-        case str():
-            return to_state(result).is_unread
+        case PartState():
+            return result.is_unread
         case MachineReport():
             return result.unknown == SLOW
         case Trace():
@@ -214,7 +205,7 @@ def _collect(session: Session, results: Mapping[str, Any]) -> Checks:
     reports = {m.name: results.get(_name_report(m), MachineReport(unknown=SLOW)) for m in environment.machines}
     trace = results.get(TRACE, Trace(UNFINISHED))
     if any(report and report.stalled for report in reports.values()):  # the test's writes are undone, and wait for none
-        trace = replace(trace, editors="wait for a disk")
+        trace = replace(trace, editors=PartState("wait for a disk"))
     outside = UNFINISHED if environment.edge else HEALTHY_STATE
     return Checks(
         states,
@@ -269,11 +260,8 @@ def _read_marked_faults(session: Session, target: TargetState) -> list[PendingHe
 def _read_machine_report(session: Session, machine: Machine) -> MachineReport | None:
     """None if the machine cannot be reached."""
     try:
-        return parse_machine_report(
-            session.environment,
-            machine.role,
-            session.shell.run(machine, build_report_script(session.environment, machine)).stdout,
-        )
+        output = session.shell.run(machine, build_report_script(session.environment, machine)).stdout
+        return parse_machine_report(session.environment, machine.role, output)
     except HostKeyChanged:
         return MachineReport(unknown="shows another SSH host key than before")
     except Unreachable as error:
@@ -282,28 +270,28 @@ def _read_machine_report(session: Session, machine: Machine) -> MachineReport | 
         return MachineReport(unknown=SLOW) if is_timeout(error) or not error.output else None
 
 
-def _check_access(public: PublicHost, timeout_s: float) -> str:
+def _check_access(public: PublicHost, timeout_s: float) -> PartState:
     """HEALTHY_STATE if Access protects the administration, otherwise what is wrong."""
     reply = public.get(f"/{PROTECTED[-1]}", timeout_s=timeout_s)
     if redirects_to_login(reply.status, reply.header("Location"), public.name):
         return HEALTHY_STATE
     if reply.status >= requests.codes.bad_request:
         return PartState.unread(f"HTTP {reply.status}")
-    return "open to everybody"
+    return PartState("open to everybody")
 
 
-def _check_cloudflare(environment: Environment, visit: "Future[str]") -> str:
+def _check_cloudflare(environment: Environment, visit: "Future[PartState]") -> PartState:
     """HEALTHY_STATE if Cloudflare leads from the public host to the site, otherwise what is wrong.
 
     Its API is asked only if the `visit` of the public host fails: loading its client takes seconds of CPU
     time from the other checks. Raises ActionFailed if the API does not respond or refuses.
     """
-    if visit.result() == HEALTHY_STATE:
+    if visit.result().is_healthy:
         return HEALTHY_STATE
     try:
         missing = TunnelDeclared(Account(environment)).pending()
     except ActionFailed as error:
         if error.__cause__:  # Python's link to the API client's error: the API did not respond, or refused
             raise
-        return error.reason.partition(";")[0]
-    return f"not as declared: {', '.join(missing)}" if missing else HEALTHY_STATE
+        return PartState(error.reason.partition(";")[0])
+    return PartState.of(*missing, prefix="not as declared: ")

@@ -2,6 +2,7 @@
 
 import logging
 import sys
+from functools import partial
 from typing import NoReturn
 
 import typer
@@ -25,7 +26,10 @@ def print_status(env: str, *, as_json: bool) -> NoReturn:
     """Print the answer, and end the process with its exit code."""
     logging.getLogger().addHandler(logging.NullHandler())  # libraries report each retry to the terminal otherwise
     try:
-        session = _open_site(env) if is_existing_site(env) else open_session(env, start=False)
+        if is_existing_site(env):
+            print_answer = partial(_print_site, _open_site(env))
+        else:
+            print_answer = partial(_print_target, open_session(env, start=False))
     except ProviderDown as error:
         down = Conclusion(SiteState.DOWN, f"The site is down: {error.what}.", (error.command,))
         sys.stdout.write(format_json(down, {}) if as_json else f"{down.sentence}\n\n    {error.command}\n")
@@ -34,10 +38,7 @@ def print_status(env: str, *, as_json: bool) -> NoReturn:
         sys.stderr.write(f"{error}\n")
         sys.stdout.write(format_json(Conclusion(SiteState.UNKNOWN, str(error)), {}) if as_json else "")
         raise typer.Exit(SiteState.UNKNOWN.value) from error
-    if isinstance(session, SiteSession):
-        answer = _print_site(session, env, as_json=as_json)
-    else:
-        answer = _print_target(session, env, as_json=as_json)
+    answer = print_answer(env, as_json=as_json)
     exit_at_once(answer.site.value)  # Python's own clean-up takes a busy computer seconds, and checks may still hang
 
 
@@ -55,11 +56,10 @@ def _open_site(env: str) -> SiteSession:
 
 def _print_site(session: SiteSession, env: str, *, as_json: bool) -> Conclusion:
     from diagnosis import existing_site  # noqa: PLC0415
-    from existing.advice.text import wrap  # noqa: PLC0415
     from health import existing as state  # noqa: PLC0415 - it loads pytest and the drills
 
     if not as_json:
-        say(wrap(f"Cluster: {session.facts.origin}", "", "  "))
+        say(f"Cluster: {session.facts.origin}")
         say(describe_visit(state.SiteState(session).front_page))
     answer, states = existing_site.diagnose_site(session, env, _get_time_left_s())
     sys.stdout.write((format_json if as_json else existing_site.format_status)(answer, states))

@@ -7,24 +7,24 @@ from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
 from http.client import HTTPException
-from textwrap import fill
 
 from clients.public import PublicHost
 from common import background
 from common.provider_interface import ProviderError, import_provider
+from common.text import fill
 from environments.load import EnvironmentInvalid, find_environment, is_existing_site, load_environment
 from environments.model import Environment
 from health.front_page import VISIT_TIMEOUT_S, check_public_host, check_site
 from health.page_cache import connect_to_wordpress, get_from_wordpress
-from health.part_state import HEALTHY_STATE
+from health.part_state import PartState
 
-WAIT_S, WIDTH = 3.0, 80
+WAIT_S = 3.0
 
 
 def say(line: str) -> None:
     """Print progress. Standard output has only the answer."""
     printable = "".join(letter if letter.isprintable() else " " for letter in line)
-    sys.stderr.write(f"{fill(printable, WIDTH, subsequent_indent='  ', break_on_hyphens=False)}\n")
+    sys.stderr.write(f"{fill(printable, hanging='  ')}\n")
 
 
 def glance_at(env: str) -> None:
@@ -39,7 +39,7 @@ def glance_at(env: str) -> None:
         say(describe_visit(partial(_visit, environment), who))
 
 
-def describe_visit(visit: Callable[[], str], who: str = "Visitors") -> str:
+def describe_visit(visit: Callable[[], PartState], who: str = "Visitors") -> str:
     """What `visit` returns within WAIT_S, as a sentence."""
     began_s, result = time.monotonic(), background.start(visit)
     if not wait([result], WAIT_S).done:
@@ -48,12 +48,12 @@ def describe_visit(visit: Callable[[], str], who: str = "Visitors") -> str:
         state = result.result()
     except (OSError, HTTPException, ValueError) as error:
         return f"This computer gets no front page ({type(error).__name__}). Looking for the cause."
-    if state != HEALTHY_STATE:
+    if not state.is_healthy:
         return f"{who} get no front page ({state}). Looking for the cause."
     return f"{who} get the front page in {time.monotonic() - began_s:.1f} s. Checking every part."
 
 
-def _visit(environment: Environment) -> str:
+def _visit(environment: Environment) -> PartState:
     if not environment.edge:
         return check_site(connect_to_wordpress(environment))
     public = PublicHost.of(environment.edge)

@@ -2,21 +2,22 @@
 
 import json
 from collections.abc import Mapping
-from textwrap import fill, indent
+from textwrap import indent
 
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from common.formats import FORMAT
+from common.text import fill
 from diagnosis.cause import Checks, Conclusion, SiteState
 from environments.model import Environment
-from health.part_state import HEALTHY_STATE
+from health.part_state import PartState
 
 COLOURS = {SiteState.HEALTHY: "green", SiteState.REDUCED: "yellow", SiteState.DOWN: "red", SiteState.UNKNOWN: "red"}
 
 
-def parts(environment: Environment, checked: Checks) -> Mapping[str, str]:
+def parts(environment: Environment, checked: Checks) -> Mapping[str, PartState]:
     """The state of every part that the environment has, by its name, from the machines to the public side."""
     machines_by_problem: dict[str, list[str]] = {}  # healthy machines have the empty problem
     for machine in environment.machines:
@@ -26,7 +27,7 @@ def parts(environment: Environment, checked: Checks) -> Mapping[str, str]:
     public_side = {"Cloudflare": checked.account, "administration": checked.access, "public host": checked.public}
     return {
         "machines": checked.states["machines"],
-        "services": "; ".join(problems) or HEALTHY_STATE,
+        "services": PartState.of("; ".join(problems)),
         **checked.states,
         "editors": checked.trace.editors,
         **(public_side if environment.edge else {}),
@@ -34,10 +35,11 @@ def parts(environment: Environment, checked: Checks) -> Mapping[str, str]:
     }
 
 
-def format_json(answer: Conclusion, states: Mapping[str, str]) -> str:
+def format_json(answer: Conclusion, states: Mapping[str, PartState]) -> str:
     """The answer and the `states` of all parts as one line, for programs."""
     values = {"site": answer.site.name.lower(), "sentence": answer.sentence, "commands": answer.commands}
-    return json.dumps({"format": FORMAT, **values, "evidence": answer.evidence, "parts": states}) + "\n"
+    texts = {name: str(state) for name, state in states.items()}
+    return json.dumps({"format": FORMAT, **values, "evidence": answer.evidence, "parts": texts}) + "\n"
 
 
 def show(environment: Environment, answer: Conclusion, checked: Checks, console: Console) -> None:
@@ -55,9 +57,9 @@ def show(environment: Environment, answer: Conclusion, checked: Checks, console:
     elif answer.evidence and answer.is_certain:
         console.print("\nhaproof knows no command that repairs this.")
     if answer.evidence:
-        lines = (fill(line, console.width, initial_indent="- ", subsequent_indent="  ") for line in answer.evidence)
+        lines = (fill(f"- {line}", hanging="  ", width=console.width) for line in answer.evidence)
         console.print(Text("\n".join(["", *lines])))
     table = Table.grid(padding=(0, 2, 0, 0))
     for name, state in parts(environment, checked).items():
-        table.add_row(name, Text(state))
+        table.add_row(name, Text(str(state)))
     console.print("", table, sep="\n")

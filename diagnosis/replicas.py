@@ -14,7 +14,7 @@ from common.page import explain_incomplete_page
 from common.quotes import group_by_kind
 from environments.layout import LABELS, NAMESPACE
 from environments.model import Environment, Machine
-from health.part_state import Kind, PartState
+from health.part_state import HEALTHY_STATE, Kind, PartState
 from provisioning.php import read_code
 from provisioning.session import Session
 
@@ -62,7 +62,7 @@ class Rendering:
 
 @dataclass(frozen=True)
 class Replica:
-    """One replica. `page` and `administration` say what is wrong with their responses; empty if nothing is.
+    """One replica. `page` and `administration` are the states of their responses.
 
     `shown` is the text of a response that failed, and `log` has the errors of Apache and PHP.
     """
@@ -71,8 +71,8 @@ class Replica:
     node: str
     address: str
     is_running: bool = True
-    page: str = ""
-    administration: str = ""
+    page: PartState = HEALTHY_STATE
+    administration: PartState = HEALTHY_STATE
     shown: str = ""
     log: tuple[str, ...] = ()
     probe: Probe = field(default_factory=Probe)
@@ -114,7 +114,7 @@ def _parse_replica(node: str, lines: list[str]) -> Replica:
     values: dict[str, Any] = {}
     for path, status, encoded in (row.split(" ") for row in rows.get("response", ())):
         body = b64decode(encoded)
-        if problem := _explain_response(int(status), body, is_page=path == "/"):
+        if not (problem := _check_response(int(status), body, is_page=path == "/")).is_healthy:
             values["page" if path == "/" else "administration"] = problem
             values["shown"] = summarize_page(body.decode(errors="replace")) if body.strip() else ""
     probe = {key: value for row in rows.get("probe", ()) for key, value in json.loads(row).items()}
@@ -130,11 +130,11 @@ def _parse_replica(node: str, lines: list[str]) -> Replica:
     )
 
 
-def _explain_response(status: int, body: bytes, *, is_page: bool) -> str:
+def _check_response(status: int, body: bytes, *, is_page: bool) -> PartState:
     """Without a login, the administration responds with an error of the client. Redirects are followed at the VIP."""
     if not status:
         return NO_PAGE
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-        return f"HTTP {status}"
+        return PartState(f"HTTP {status}")
     is_redirect = HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST
-    return explain_incomplete_page(status, body) if is_page and not is_redirect else ""
+    return PartState.of(explain_incomplete_page(status, body)) if is_page and not is_redirect else HEALTHY_STATE

@@ -21,7 +21,7 @@ from environments.layout import NAME, NAMESPACE, PROBE_PATH
 from environments.roles import Role
 from health.built import FEW_ARP_ROUNDS, MALFORMED_ERRORS, UNREACHABLE_ERRORS, TargetState, list_items
 from health.page_cache import connect_to_service
-from health.part_state import HEALTHY_STATE, TIMED_OUT, PartState, to_state
+from health.part_state import HEALTHY_STATE, TIMED_OUT, PartState
 from provisioning.actions.addons import SYSTEM_NAMESPACES, PoolDeclared
 from provisioning.actions.site import SiteDeclared
 
@@ -115,7 +115,7 @@ class Tracer:
 
     def _explain_page(self, replica: Replica) -> Cause | None:
         """Why a visitor gets no page from a replica: a page needs files, then the database, then code that works."""
-        if not replica.page:
+        if replica.page.is_healthy:
             return None
         if replica.probe.stage is Stage.FILES:
             return explain_files(self._environment, replica)
@@ -128,8 +128,7 @@ class Tracer:
             return explain_files(self._environment, replica)
         if replica.probe.stage in (Stage.DATABASE, Stage.POST):
             return self._explain_database(replica)
-        if replica.administration:
-            problem = to_state(replica.administration)
+        if not (problem := replica.administration).is_healthy:
             return explain_code(self._environment, replica, PartState(f"{problem} in its administration", problem.kind))
         if replica.probe.stage is Stage.CODE:
             return Cause(f"the test of writes did not start: {shorten(replica.probe.error)}", (), certain=False)
@@ -191,10 +190,10 @@ class Tracer:
         return list(lines.values())[-EVENTS_MAX:]
 
 
-def describe_editors(replicas: Sequence[Replica], causes: Mapping[Replica, Cause]) -> str:
+def describe_editors(replicas: Sequence[Replica], causes: Mapping[Replica, Cause]) -> PartState:
     """The state of editors at running replicas, in a few words; `causes` say why they could not write at some."""
     if nodes := [replica.node for replica, cause in causes.items() if cause.certain]:
-        return "cannot write" + ("" if len(nodes) == len(replicas) else f" on {', '.join(nodes)}")
+        return PartState("cannot write" + ("" if len(nodes) == len(replicas) else f" on {', '.join(nodes)}"))
     if replicas and not causes and all(replica.probe.stage is Stage.DONE for replica in replicas):
         return HEALTHY_STATE
     return TIMED_OUT if replicas else PartState.unread("no replica")

@@ -51,15 +51,7 @@ from health.page_cache import (
     connect_to_wordpress,
     get_from_wordpress,
 )
-from health.part_state import (
-    HEALTHY_STATE,
-    TIMED_OUT,
-    TOKEN_REJECTED,
-    UNFINISHED,
-    Kind,
-    PartState,
-    to_state,
-)
+from health.part_state import HEALTHY_STATE, TIMED_OUT, TOKEN_REJECTED, UNFINISHED, Kind, PartState
 from health.roles import RoleSnapshot
 from provisioning.actions.addons import SYSTEM_NAMESPACES
 from provisioning.actions.ndb import NdbCluster, has_joined
@@ -69,6 +61,7 @@ from results.services import OWNERS
 from results.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
 
 Items = Sequence[Mapping[str, Any]]  # objects of the Kubernetes API, as JSON
+Check = Callable[[], PartState]
 FEW_ARP_ROUNDS = 2  # 0.4 s each, and a drill waits for these rounds at its start; later checks use all rounds
 BOOT_S = 120  # a machine with a large disk to check may need this long to respond
 VISITS = ("site", "public host")  # parts whose time limit is the timeout of visitors, not a timeout of haproof
@@ -196,24 +189,25 @@ class StateReader(ABC):
         """The timers that the target runs with."""
 
     @abstractmethod
-    def states(self, timeout_s: float | None = None) -> Mapping[str, str]:
+    def states(self, timeout_s: float | None = None) -> Mapping[str, PartState]:
         """The state of each part by its name."""
-
-    @abstractmethod
-    def check_healthy(self) -> bool:
-        """Return True, for `poll`, if the target is healthy; otherwise raises NotYet."""
-
-    @abstractmethod
-    def announcer_and_leader(self) -> Mapping[str, str]:
-        """Roles that move between machines, for the record."""
 
     @abstractmethod
     def list_machines_down(self) -> list[str]:
         """The names of the machines that are down."""
 
     @abstractmethod
-    def _site(self) -> str:
+    def _site(self) -> PartState:
         """The state of the front page."""
+
+    def check_healthy(self) -> bool:
+        """Return True, for `poll`, if all parts are healthy; otherwise raises NotYet."""
+        require_healthy(self.states())
+        return True
+
+    def announcer_and_leader(self) -> Mapping[str, str]:
+        """Roles that move between machines, for the record; empty if these roles depend on the site's components."""
+        return {}
 
     def with_one_listing(self) -> Self:
         """A copy for a single check, which lists the VMs now and never again. A listing queries every host."""
@@ -238,11 +232,11 @@ class StateReader(ABC):
         placement = locate_machines(environment, self._vms()) if get_hosts(environment) else {}
         return {machine.name: host for machine, host in placement.items()}
 
-    def front_page(self) -> str:
+    def front_page(self) -> PartState:
         """The state of the site at its virtual address."""
         return run_check(self._site)
 
-    def _run_checks(self, parts: Mapping[str, Callable[[], str]], timeout_s: float | None = None) -> Mapping[str, str]:
+    def _run_checks(self, parts: Mapping[str, Check], timeout_s: float | None = None) -> Mapping[str, PartState]:
         checks = {name: partial(run_check, check) for name, check in parts.items()}
         return background.gather(checks, timeout_s, UNFINISHED)
 
@@ -346,27 +340,27 @@ class TargetState(StateReader):
     def _replicas_on(self) -> Counter[str]:
         return Counter(pod.spec.node_name for pod in site_pods(self.cluster) if pod.spec.node_name)
 
-    def states(self, timeout_s: float | None = None) -> Mapping[str, str]:
+    def states(self, timeout_s: float | None = None) -> Mapping[str, PartState]:
         """The state of each part of the target by its name, in a few words; HEALTHY_STATE if nothing is wrong.
 
         Every part has its own time limit, of a minute or more; `timeout_s` limits all parts together.
         """
         return self._run_checks(self.create_checks(), timeout_s)
 
-    def create_checks(self) -> Mapping[str, Callable[[], str]]:
+    def create_checks(self) -> Mapping[str, Check]:
         """The check of each part by its name, for `run_check`. Data that checks share is read now, and once."""
         vms = background.start(self._vms)
         cluster = background.start(lambda: self.cluster.core)
         slices = background.start(lambda: cluster.result() and self._list_slices())
         pods = background.start(lambda: self._list_pods(cluster.result(), vms, slices))
 
-        def in_cluster(check: Callable[[], str]) -> str:
+        def in_cluster(check: Check) -> PartState:
             """Connect only once: if the API cannot be reached, each check would wait for its own timeout."""
             cluster.result()
             return check()
 
-        parts: Mapping[str, Callable[[], str]] = {
-            "machines": lambda: self._machines(vms.result()),
+        parts: Mapping[str, Check] = {
+            "machines": lambda: PartState.down(self._select_down(vms.result())),
             "nodes": lambda: in_cluster(self._nodes),
             "restarts": lambda: self._restarts(vms.result(), pods.result()),
             "endpoints": lambda: self._endpoints(slices.result(), pods.result()),
@@ -376,7 +370,7 @@ class TargetState(StateReader):
             NAS: partial(check_nas, self.session),
             "site": self._site,
             CACHES: self._caches,
-            METALLB: self._service,
+            METALLB: lambda: _check_replica(connect_to_service(self.session.environment)),
         }
         return {name: parts[name] for name in list_parts(self.session.environment)}
 
@@ -389,7 +383,7 @@ class TargetState(StateReader):
             require_healthy({"file server": run_check(partial(check_mount, self.session))})
         return True
 
-    def public_host(self, timeout_s: float = VISIT_TIMEOUT_S) -> str:
+    def public_host(self, timeout_s: float = VISIT_TIMEOUT_S) -> PartState:
         """The state of the public host; HEALTHY_STATE, too, if the environment has none."""
         environment = self.session.environment
         if not environment.edge:
@@ -398,7 +392,7 @@ class TargetState(StateReader):
         request = partial(get_from_wordpress, environment, public, timeout_s=timeout_s)
         return run_check(partial(check_public_host, public.name, request))
 
-    def readers(self, timeout_s: float = VISIT_TIMEOUT_S) -> Mapping[str, str]:
+    def readers(self, timeout_s: float = VISIT_TIMEOUT_S) -> Mapping[str, PartState]:
         """What visitors without cookies get `inside` and at the `public` host: a cached front page is enough."""
         environment = self.session.environment
         ways = {"inside": partial(check_site, connect_reader(environment))}
@@ -410,7 +404,7 @@ class TargetState(StateReader):
     def announcer_and_leader(self) -> Mapping[str, str]:
         """The machines that announce the virtual address and lead etcd, for the record; slower than `states`."""
         announcing = {"announcer": lambda: " and ".join(self._announcers()) or "nobody"}
-        return self._run_checks({**announcing, "etcd leader": self._etcd_leader})
+        return self._read_names({**announcing, "etcd leader": self._etcd_leader})
 
     def owners(self) -> Mapping[str, str]:
         """The machines that answer for each address that can move, for the record."""
@@ -423,7 +417,12 @@ class TargetState(StateReader):
         def describe(address: IPv4Address) -> str:
             return " and ".join(self._owners_of(address, candidates[address], ROUNDS)) or "nobody"
 
-        return self._run_checks({f"{OWNERS}{address}": partial(describe, address) for address in candidates})
+        return self._read_names({f"{OWNERS}{address}": partial(describe, address) for address in candidates})
+
+    def _read_names(self, readers: Mapping[str, Callable[[], str]]) -> Mapping[str, str]:
+        """What each reader returns, or why the reader has failed."""
+        checks = {name: partial(lambda read: PartState(read()), read) for name, read in readers.items()}
+        return {name: str(state) for name, state in self._run_checks(checks).items()}
 
     def list_machines_down(self) -> list[str]:
         """The names of the machines that do not run; raises HypervisorError."""
@@ -433,10 +432,7 @@ class TargetState(StateReader):
         machines = self.session.environment.machines
         return [m.name for m in machines if m.vmid not in vms or vms[m.vmid].status != "running"]
 
-    def _machines(self, vms: Mapping[int, Vm]) -> str:
-        return PartState.down(self._select_down(vms))
-
-    def _nodes(self) -> str:
+    def _nodes(self) -> PartState:
         names = {machine.name for machine in self.session.environment.cluster_machines}
         listed = self.cluster.core.list_node(_request_timeout=REQUEST_TIMEOUT_S).items
         unready = unready_nodes(listed, names)
@@ -445,7 +441,7 @@ class TargetState(StateReader):
         reasons = (f"{name} {'is not Ready' if name in unready else state}" for name, state in problems)
         return PartState("; ".join(f"{name} {state}" for name, state in problems), reason="; ".join(reasons))
 
-    def _restarts(self, vms: Mapping[int, Vm], pods: Sequence[Mapping[str, Any]]) -> str:
+    def _restarts(self, vms: Mapping[int, Vm], pods: Sequence[Mapping[str, Any]]) -> PartState:
         """The Pods that were not started again after their machine lost its power; HEALTHY_STATE if there are none.
 
         The API reports the Pods' old state until kubelet updates it: a node that was down for less than its grace
@@ -457,8 +453,7 @@ class TargetState(StateReader):
             for machine in self.session.environment.cluster_machines
             if (vm := vms.get(machine.vmid)) and vm.status == "running"
         }
-        stale_pods = find_stale_pods(pods, booted_s)
-        return f"not started since the boot: {', '.join(stale_pods)}" if stale_pods else HEALTHY_STATE
+        return PartState.of(*find_stale_pods(pods, booted_s), prefix="not started since the boot: ")
 
     def _list_slices(self) -> Items:
         return list_items(self.cluster.discovery.list_endpoint_slice_for_all_namespaces)
@@ -472,41 +467,37 @@ class TargetState(StateReader):
         self._pods[:] = pods = list(list_items(core.list_pod_for_all_namespaces))
         return pods
 
-    def _endpoints(self, slices: Items, pods: Items) -> str:
+    def _endpoints(self, slices: Items, pods: Items) -> PartState:
         """Services that lead to addresses without a Pod, as after an API server was down; HEALTHY_STATE if none do."""
-        stale = find_stale_endpoints(slices, pods)
-        return f"lead to no Pod: {', '.join(stale)}" if stale else HEALTHY_STATE
+        return PartState.of(*find_stale_endpoints(slices, pods), prefix="lead to no Pod: ")
 
-    def _replicas(self) -> str:
-        return next(iter(unready_replicas(self.cluster)), HEALTHY_STATE)
+    def _replicas(self) -> PartState:
+        return PartState.of(next(iter(unready_replicas(self.cluster)), ""))
 
-    def _addons(self) -> str:
+    def _addons(self) -> PartState:
         problems = (unready_workloads(self.cluster.apps, namespace) for namespace in SYSTEM_NAMESPACES)
-        return next(chain.from_iterable(problems), HEALTHY_STATE)
+        return PartState.of(next(chain.from_iterable(problems), ""))
 
-    def _database(self) -> str:
+    def _database(self) -> PartState:
         members = self._returns.correct(self._members.read())
         ids = {machine.name: self.ndb.node_id(machine, members) for machine in self.ndb.members}
         missing = {name: id_ for name, id_ in ids.items() if not has_joined(members, id_)}
         starting = (name for name, id_ in missing.items() if id_ in members and members[id_].starting)
         return PartState.down(missing, starting)
 
-    def _site(self) -> str:
+    def _site(self) -> PartState:
         return check_site(connect_to_wordpress(self.session.environment))
 
-    def _caches(self) -> str:
+    def _caches(self) -> PartState:
         """The caches that do not pass a request on to a replica."""
         environment = self.session.environment
         states = self._run_checks(
             {m.name: partial(_check_replica, connect_to_wordpress(environment, m)) for m in environment.cache_machines}
         )
-        wrong = {name: state for name, state in states.items() if state != HEALTHY_STATE}
-        if wrong and all(map(is_late, wrong.values())):
+        wrong = {name: state for name, state in states.items() if not state.is_healthy}
+        if wrong and all(state.is_late for state in wrong.values()):
             return PartState.unread(f"{TIMED_OUT.reason} from {', '.join(wrong)}", Kind.TIMED_OUT)
-        return "; ".join(f"{name} ({state})" for name, state in wrong.items()) or HEALTHY_STATE
-
-    def _service(self) -> str:
-        return _check_replica(connect_to_service(self.session.environment))
+        return PartState.of("; ".join(f"{name} ({state})" for name, state in wrong.items()))
 
     def _announcers(self, rounds: int = ROUNDS) -> list[str]:
         environment = self.session.environment
@@ -530,23 +521,18 @@ class TargetState(StateReader):
         return self._etcd_members.get(leader, "nobody")
 
 
-def is_late(state: str) -> bool:
-    """Whether a state only says that haproof stopped waiting. The part may be healthy, and this computer slow."""
-    return to_state(state).is_late
-
-
-def require_healthy(states: Mapping[str, str]) -> None:
+def require_healthy(states: Mapping[str, PartState]) -> None:
     """Raise NotYet with the unhealthy parts; HealthUnknown if all these parts timed out and none is in VISITS."""
-    if unhealthy := {name: state for name, state in states.items() if state != HEALTHY_STATE}:
-        is_unknown = all(is_late(state) and name not in VISITS for name, state in unhealthy.items())
+    if unhealthy := {name: state for name, state in states.items() if not state.is_healthy}:
+        is_unknown = all(state.is_late and name not in VISITS for name, state in unhealthy.items())
         found = "; ".join(f"{name}: {state}" for name, state in unhealthy.items())
         raise HealthUnknown(found) if is_unknown else NotYet(found)
 
 
-def run_check(check: Callable[[], str]) -> PartState:
+def run_check(check: Check) -> PartState:
     """What a check returns, or the error that it raised."""
     try:
-        return to_state(check())
+        return check()
     except StoredResponse as error:
         return PartState(str(error))
     except TokenRejected:
@@ -555,7 +541,7 @@ def run_check(check: Callable[[], str]) -> PartState:
         return TIMED_OUT if is_timeout(error) else PartState.unread(type(error).__name__)
 
 
-def _check_replica(visitor: WordPressClient) -> str:
+def _check_replica(visitor: WordPressClient) -> PartState:
     """Request a small PHP file, which needs no database."""
     status = visitor.request("GET", PROBE_PATH, timeout_s=VISIT_TIMEOUT_S).status_code
-    return HEALTHY_STATE if status == HTTPStatus.OK else f"HTTP {status}"
+    return HEALTHY_STATE if status == HTTPStatus.OK else PartState(f"HTTP {status}")

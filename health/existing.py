@@ -4,7 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from http import HTTPStatus
 
 from clients.kubeconfig import ClusterReader, ClusterUnreadable, Item
@@ -15,10 +15,10 @@ from environments.target import get_hosts
 from existing.cluster.facts import Danger
 from existing.cluster.objects import is_alive, is_ready, list_unready, read_workloads, remove_kind, select_pods
 from existing.cluster.session import SiteSession
-from health.built import StateReader, find_stale_endpoints, find_stale_pods, require_healthy
+from health.built import StateReader, find_stale_endpoints, find_stale_pods
 from health.existing_front_page import visit
 from health.front_page import VISIT_TIMEOUT_S
-from health.part_state import HEALTHY_STATE, PartState
+from health.part_state import PartState
 from health.roles import RoleSnapshot
 from results.timers import Timers
 
@@ -58,29 +58,20 @@ class SiteState(StateReader):
         """The discovered node grace period, and the defaults of all other timers."""
         return Timers(node_grace_s=self.session.facts.node_grace_s)
 
-    def states(self, timeout_s: float | None = None) -> Mapping[str, str]:
+    def states(self, timeout_s: float | None = None) -> Mapping[str, PartState]:
         """The state of each part that the user may read, by its name; HEALTHY_STATE if nothing is wrong."""
         workloads = background.start(lambda: list_unready(read_workloads(self.reader)))
         pods = background.start(lambda: self.reader.list_all("pods"))
-        parts: dict[str, Callable[[], str]] = {
+        parts: dict[str, Callable[[], PartState]] = {
             "machines": lambda: PartState.down(self.list_machines_down()),
             "nodes": self._nodes,
             "restarts": lambda: self._list_restarts(pods.result()),
             "endpoints": lambda: self._list_endpoints(pods.result()),
-            "replicas": lambda: workloads.result().get(self.session.facts.workload.name, HEALTHY_STATE),
+            "replicas": lambda: PartState.of(workloads.result().get(self.session.facts.workload.name, "")),
             "workloads": lambda: self._list_workloads(workloads.result()),
             "site": self._site,
         }
         return {name: state for name, state in self._run_checks(parts, timeout_s).items() if name not in self._denied}
-
-    def check_healthy(self) -> bool:
-        """Return True, for `poll`, if all parts are healthy; otherwise raises NotYet."""
-        require_healthy(self.states())
-        return True
-
-    def announcer_and_leader(self) -> Mapping[str, str]:
-        """Always empty: these roles depend on the site's components."""
-        return {}
 
     def list_machines_down(self) -> list[str]:
         """Asks the hypervisor, or else connects to the machine: the Kubernetes API may be down. Raises HypervisorError.
@@ -88,7 +79,7 @@ class SiteState(StateReader):
         A node that has never answered this computer may be behind a firewall, and is left to the check of nodes.
         """
         machines = self.session.facts.machines
-        answers = {m.name: background.start(self._ask(m)) for m in machines if not m.vmid}
+        answers = {m.name: background.start(partial(_responds, m)) for m in machines if not m.vmid}
         vms = self._vms() if any(machine.vmid for machine in machines) else {}
 
         def is_down(machine: SiteMachine) -> bool:
@@ -101,27 +92,24 @@ class SiteState(StateReader):
 
         return [machine.name for machine in machines if is_down(machine)]
 
-    def _ask(self, machine: SiteMachine) -> Callable[[], bool]:
-        return lambda: any(is_up(machine) for _ in range(ATTEMPTS))
-
-    def _nodes(self) -> str:
+    def _nodes(self) -> PartState:
         problems = []
         for node in self.reader.list_all("nodes"):
             conditions = {one["type"]: one["status"] for one in node["status"].get("conditions", [])}
             wrong = [name for name, status in conditions.items() if name.endswith("Pressure") and status == "True"]
             wrong += [] if is_ready(node) else ["not Ready"]
             problems += [f"{node['metadata']['name']} {' and '.join(wrong)}"] if wrong else []
-        return _join(problems)
+        return PartState.of(*problems)
 
-    def _list_restarts(self, pods: list[Item]) -> str:
+    def _list_restarts(self, pods: list[Item]) -> PartState:
         """Stale Pods, only on machines that booted during this run: a live migration resets a VM's uptime too."""
         machines = [machine for machine in self.session.facts.machines if machine.vmid]
         vms, now_s = self._vms() if machines else {}, time.time()
         booted_s = {m.name: now_s - vm.uptime_s for m in machines if (vm := vms.get(m.vmid)) and vm.status == "running"}
         recent_s = {name: at_s for name, at_s in booted_s.items() if at_s > self._began_s}
-        return _join(find_stale_pods(pods, recent_s), "not started since the boot: ")
+        return PartState.of(*find_stale_pods(pods, recent_s), prefix="not started since the boot: ")
 
-    def _list_endpoints(self, pods: list[Item]) -> str:
+    def _list_endpoints(self, pods: list[Item]) -> PartState:
         try:
             slices = self.reader.read("/apis/discovery.k8s.io/v1/endpointslices").get("items") or []
         except ClusterUnreadable as error:
@@ -129,9 +117,9 @@ class SiteState(StateReader):
                 raise
             self._denied.add("endpoints")  # permanently: a drill's record needs the same parts throughout
             slices = []
-        return _join(find_stale_endpoints(slices, pods), "lead to no Pod: ")
+        return PartState.of(*find_stale_endpoints(slices, pods), prefix="lead to no Pod: ")
 
-    def _list_workloads(self, unready: Mapping[str, str]) -> str:
+    def _list_workloads(self, unready: Mapping[str, str]) -> PartState:
         """Unready workloads: any workload may be the site's storage or ingress. Accepted risks are ignored.
 
         A workload in another namespace is also ignored if it was already broken and stores nothing.
@@ -143,11 +131,11 @@ class SiteState(StateReader):
         keys = {name: f"{Danger.DEGRADED}:{remove_kind(name)}" for name in unready if name != facts.workload.name}
         excused -= {name for name, key in keys.items() if key in {risk.key for risk in facts.risks}}
         excused |= {name for name, key in keys.items() if key in self.session.site.chaos.accepted_risks}
-        return _join([f"{name} {state}" for name, state in unready.items() if name not in excused])
+        return PartState.of(*(f"{name} {state}" for name, state in unready.items() if name not in excused))
 
-    def _site(self) -> str:
+    def _site(self) -> PartState:
         return visit(self.session.site.site, min(self.session.limit_s or VISIT_TIMEOUT_S, VISIT_TIMEOUT_S))[1]
 
 
-def _join(problems: list[str], prefix: str = "") -> str:
-    return prefix + ", ".join(problems) if problems else HEALTHY_STATE
+def _responds(machine: SiteMachine) -> bool:
+    return any(is_up(machine) for _ in range(ATTEMPTS))

@@ -17,7 +17,7 @@ from common.page_cache import BYPASS_HEADERS
 from common.tls_adapter import OwnCaAdapter
 from environments.site import Site
 from health.front_page import REDIRECTS_MAX, VISIT_TIMEOUT_S
-from health.part_state import HEALTHY_STATE, NO_TABLES
+from health.part_state import HEALTHY_STATE, NO_TABLES, PartState
 
 WORDPRESS = re.compile(r"/wp-(content|includes|json)\b|api\.w\.org|content=.WordPress")
 LOGIN_URL = re.compile(r"cloudflareaccess\.com|\b(log-?in|sign[_-]?in|oauth2?|sso|auth(elia|orize)?|goauthentik)\b")
@@ -36,7 +36,7 @@ class FrontPage:
     """
 
     path: str
-    state: str = HEALTHY_STATE
+    state: PartState = HEALTHY_STATE
     is_mistake: bool = False
     doubt: str = ""
     is_stored: bool = False
@@ -51,7 +51,7 @@ def connect_visitor(site: Site, url: str) -> WordPressClient:
     return client
 
 
-def visit(site: Site, timeout_s: float = VISIT_TIMEOUT_S) -> tuple[str, str]:
+def visit(site: Site, timeout_s: float = VISIT_TIMEOUT_S) -> tuple[str, PartState]:
     """The path of the front page or of `probe`, after redirects, and its state; raises OSError."""
     page = read_front_page(site, timeout_s)
     return page.path, page.state
@@ -66,11 +66,15 @@ def read_front_page(site: Site, timeout_s: float = VISIT_TIMEOUT_S) -> FrontPage
         if not UNTRUSTED.search(str(error)):  # visitors are stopped by an expired certificate too
             raise
         state = "its certificate is not trusted for this name; if it is from your own CA, name that file in site.ca"
-        return FrontPage(path, state, is_mistake=True)
+        return _mistake(path, state)
     if not page.is_stored:
         return page
     unique = f"{page.path}{'&' if '?' in page.path else '?'}haproof={secrets.token_hex(8)}"
     return replace(_follow(site, unique, timeout_s, BYPASS_HEADERS), path=page.path)
+
+
+def _mistake(path: str, text: str) -> FrontPage:
+    return FrontPage(path, PartState(text), is_mistake=True)
 
 
 def _follow(site: Site, path: str, timeout_s: float, headers: Mapping[str, str]) -> FrontPage:
@@ -82,14 +86,14 @@ def _follow(site: Site, path: str, timeout_s: float, headers: Mapping[str, str])
         url = requote_uri(urldefrag(urljoin(f"{site.origin}{path}", reply.headers["Location"])).url)
         if INSTALLER in url:
             return FrontPage(path, NO_TABLES)
-        plain, is_own = url.partition("?")[0], site.probe and url.startswith(f"{site.origin}/")
-        if LOGIN_URL.search(plain.removeprefix(site.origin)) and not is_own:
+        plain, is_inside = url.partition("?")[0], site.probe and url.startswith(f"{site.origin}/")
+        if LOGIN_URL.search(plain.removeprefix(site.origin)) and not is_inside:
             advice = "use the address of a public page" if "wp-login.php" in plain else LET_PASS
-            return FrontPage(path, f"it is behind a login, {plain}; {advice}", is_mistake=True)
+            return _mistake(path, f"it is behind a login, {plain}; {advice}")
         if not url.startswith(f"{site.origin}/"):
-            return FrontPage(path, f"it redirects to {plain}; correct site.url", is_mistake=True)
+            return _mistake(path, f"it redirects to {plain}; correct site.url")
         path = url.removeprefix(site.origin)
-    return FrontPage(path, f"endless redirects, to {path}")
+    return FrontPage(path, PartState(f"endless redirects, to {path}"))
 
 
 def _examine(site: Site, path: str, reply: requests.Response) -> FrontPage:
@@ -97,13 +101,15 @@ def _examine(site: Site, path: str, reply: requests.Response) -> FrontPage:
     is_foreign = not (site.probe or WORDPRESS.search(text + reply.headers.get("Link", "")))
     if status == HTTPStatus.UNAUTHORIZED:
         advice = OTHER_PATH if site.probe else LET_PASS
-        return FrontPage(path, f"it is behind a login (HTTP 401, authentication); {advice}", is_mistake=True)
+        return _mistake(path, f"it is behind a login (HTTP 401, authentication); {advice}")
     if "wp-login.php" in path or (is_foreign and LOGIN_FORM.search(text)):
-        return FrontPage(path, "it is a login page; use the address of a public page", is_mistake=True)
+        return _mistake(path, "it is a login page; use the address of a public page")
     if "cf-mitigated" in reply.headers or (is_foreign and status < 500 and BOT_CHECK.search(text)):
-        return FrontPage(path, f"a bot check answers with a challenge (HTTP {status}); {LET_PASS}", is_mistake=True)
+        return _mistake(path, f"a bot check answers with a challenge (HTTP {status}); {LET_PASS}")
     if not (site.probe and status == HTTPStatus.OK) and (state := explain_incomplete_page(status, reply.content)):
-        return FrontPage(path, f"{state}; if that is usual, {OTHER_PATH}" if site.probe and status < 500 else state)
+        return FrontPage(
+            path, PartState(f"{state}; if that is usual, {OTHER_PATH}" if site.probe and status < 500 else state)
+        )
     if stored := explain_stored(reply.headers):
         return FrontPage(path, doubt=f"a cache answers in place of the site ({stored})", is_stored=True)
     doubt = "the front page has no sign of WordPress; a proxy may have answered" * is_foreign

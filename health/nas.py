@@ -14,7 +14,7 @@ TIMEOUT_S = 3
 SILENT = PartState("does not respond")
 
 
-def check_nas(session: Session) -> str:
+def check_nas(session: Session) -> PartState:
     """Whether the NAS accepts connections; raises Unreachable if that is unknown.
 
     The NAS's firewall may block this computer. If the connection fails, the first worker that responds decides.
@@ -29,8 +29,8 @@ def check_nas(session: Session) -> str:
     raise Unreachable("no worker responds")
 
 
-def check_mount(session: Session) -> str:
+def check_mount(session: Session) -> PartState:
     """Whether the file server has mounted the NAS, as backups and the end of a drill need; raises Unreachable."""
     server = session.environment.with_role(Role.NFS)[0]
     result = session.shell.run(server, f"{RUN_ON_FILES} true", timeout_s=4 * TIMEOUT_S)
-    return "has not mounted the NAS" if result.exit_code else HEALTHY_STATE
+    return PartState("has not mounted the NAS") if result.exit_code else HEALTHY_STATE

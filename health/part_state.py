@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from enum import Enum, auto
-from typing import Self
+from typing import Self, cast
 
 NO_RESPONSE = "no answer: "  # prefix of a state that could not be read; the reason follows
 DOWN_PREFIX = "down: "
@@ -42,6 +42,11 @@ class PartState(str):
         return state
 
     @classmethod
+    def of(cls, *problems: str, prefix: str = "") -> "PartState":
+        """The state of a part that has reported `problems`; healthy if there is none, or only the empty one."""
+        return cls(prefix + ", ".join(problems)) if any(problems) else HEALTHY_STATE
+
+    @classmethod
     def unread(cls, reason: str, kind: Kind = Kind.UNREACHABLE) -> Self:
         """The state of a part that could not be read."""
         return cls(f"{NO_RESPONSE}{reason}", kind, reason)
@@ -62,6 +67,11 @@ class PartState(str):
         return self.kind is Kind.HEALTHY
 
     @property
+    def is_fault(self) -> bool:
+        """Whether the check has a result, and has found something wrong."""
+        return not (self.is_healthy or self.is_unread)
+
+    @property
     def is_late(self) -> bool:
         """Whether haproof only stopped waiting. The part may be healthy, and this computer slow."""
         return self.kind in (Kind.TIMED_OUT, Kind.UNFINISHED)
@@ -79,20 +89,8 @@ TOKEN_REJECTED = PartState.unread("TokenRejected", Kind.TOKEN_REJECTED)
 NO_TABLES = PartState("WordPress finds no tables in its database", Kind.NO_TABLES)
 NO_TUNNEL = PartState("no connection to the tunnel", Kind.NO_TUNNEL)
 NO_ADDRESS = PartState("its name has no address", Kind.NO_ADDRESS)
-_FIXED = {str(one): one for one in (HEALTHY_STATE, TOKEN_REJECTED, NO_TABLES, NO_TUNNEL, NO_ADDRESS)}
 
 
 def to_state(value: str) -> PartState:
-    """Parse the plain text of a state; a PartState is returned unchanged."""
-    if isinstance(value, PartState):
-        return value
-    if value in _FIXED:
-        return _FIXED[value]
-    if value.startswith(NO_RESPONSE):
-        kind = next((late.kind for late in (TIMED_OUT, UNFINISHED) if value.startswith(late)), Kind.UNREACHABLE)
-        return PartState.unread(value.removeprefix(NO_RESPONSE), kind)
-    if value.startswith(DOWN_PREFIX):
-        entries = value.removeprefix(DOWN_PREFIX).split(", ")
-        starting = [entry.removesuffix(STARTING) for entry in entries if entry.endswith(STARTING)]
-        return PartState.down((entry.removesuffix(STARTING) for entry in entries), starting)
-    return PartState(value)
+    """Narrow the type of a state that was stored as a `str`."""
+    return cast("PartState", value)

@@ -4,7 +4,6 @@ It calls the checks that stop the run's steps, and evaluates their results by th
 """
 
 import shlex
-import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,6 +16,7 @@ from certificate.verdict import CORE, DRILL, NOT_SELECTED, evaluate
 from chaos.drills import DRILLS
 from chaos.planning import DrillGap, forecast_gaps
 from common.command import spell
+from common.text import fill
 from common.verdict import Finding, Gap, NotTested, Verdict
 from environments.backup_place import NO_CHOICE, lacks_choice
 from environments.edge_gaps import forecast_edge_gaps
@@ -30,7 +30,6 @@ from steps.machines import select_machines_with_disks
 from steps.site.restore import declared_backup
 
 FEATURES = Path(__file__).parents[1] / "features"
-WIDTH = 80
 NEEDS_PERMISSION = ("disruptive", DRILL)  # tags; see `steps.drills.permission`
 
 
@@ -180,17 +179,17 @@ def format_forecast(forecast: Forecast) -> str:
     """The forecast for a terminal; obstacles that the same lines remove are listed together."""
     tested = len(forecast.promises) - len(forecast.untested)
     summary = f"A full test run can test {tested} of {len(forecast.promises)} promises"
-    text = [_wrap(f"{summary}; not tested: {', '.join(forecast.untested) or 'none'}", "")]
+    text = [fill(f"{summary}; not tested: {', '.join(forecast.untested) or 'none'}", hanging="  ")]
     groups: dict[tuple[str, ...], list[Obstacle]] = {}
     for obstacle in forecast.obstacles:
         groups.setdefault(obstacle.lines, []).append(obstacle)
     for lines, obstacles in groups.items():
-        text += [_wrap(f"{', '.join(forecast.obstacles[one])}: {one.reason}", "  ") for one in obstacles]
+        text += [fill(f"{', '.join(forecast.obstacles[one])}: {one.reason}", "  ", "  ") for one in obstacles]
         text += [f"      {_format_line(line)}" for line in lines]
-    text += [_wrap(f"{promise.id}: {promise.reason}", "  ") for promise in forecast.promises if not promise.built]
+    text += [fill(f"{promise.id}: {promise.reason}", "  ", "  ") for promise in forecast.promises if not promise.built]
     if forecast.weak_points:
         text.append("This placement does not survive the loss of every host (M1):")
-        text += [_wrap(point, "  ") for point in forecast.weak_points]
+        text += [fill(point, "  ", "  ") for point in forecast.weak_points]
     return "\n".join(text)
 
 
@@ -201,10 +200,6 @@ def _format_line(line: str) -> str:
     key, _, value = line.partition(" = ")
     section, _, name = key.rpartition(".")
     return f"in [{'[machines]' if section == 'machines' else section}]: {name} = {value}"
-
-
-def _wrap(text: str, indent: str) -> str:
-    return textwrap.fill(text, WIDTH, initial_indent=indent, subsequent_indent=f"{indent}  ", break_on_hyphens=False)
 
 
 def describe_run(environment: Environment, env: str, chaos: str | None = None) -> str:

@@ -5,8 +5,7 @@ from pytest_bdd import then
 
 from common.poll import NotYet, poll
 from diagnosis.trace import Tracer
-from health.built import TargetState, is_late
-from health.part_state import HEALTHY_STATE
+from health.built import TargetState
 from provisioning.session import Session
 
 TRACE_TIMEOUT_S, TIMEOUT_S = 40, 90
@@ -23,11 +22,11 @@ def people_are_served(target: Session, pytestconfig: pytest.Config) -> None:
         found = [line for cause in causes for line in (cause.what, *cause.evidence)]
         if any(cause.certain for cause in causes):
             return found
-        if is_late(page := state.front_page()):
+        if (page := state.front_page()).is_late:
             raise NotYet("; ".join([f"{page} at the virtual address", *found]))
-        if page != HEALTHY_STATE:
+        if not page.is_healthy:
             return [f"{page} at the virtual address", *found]
-        if causes or trace.editors != HEALTHY_STATE:
+        if causes or not trace.editors.is_healthy:
             raise NotYet("; ".join(found) or f"editors: {trace.editors}")
         return []
 

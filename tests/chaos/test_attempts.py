@@ -11,6 +11,7 @@ from chaos import monitor, runner
 from chaos.record.history import Pressure
 from common.verdict import Verdict
 from haproof.compare.folders import find_runs
+from health.part_state import PartState
 from steps.drills import DrillRunner
 from tests.chaos.test_chaos_drill import DRILL, fake_target  # noqa: F401
 
@@ -78,7 +79,7 @@ def test_interrupted_drill_is_not_repeated(run, tmp_path):
 
 def test_first_attempt_stays_the_result_if_the_target_does_not_become_healthy(run, fake_target, monkeypatch):  # noqa: F811
     def stay_broken():
-        fake_target.states["site"] = "no replica is ready"
+        fake_target.states["site"] = PartState("no replica is ready")
         stop()
 
     monkeypatch.setattr(runner, "HEALTHY_TIMEOUT_S", 0.5)

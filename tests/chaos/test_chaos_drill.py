@@ -54,7 +54,7 @@ from common.verdict import Finding, NotApplicable, NotTested, Verdict
 from environments.load import find_environment, load_environment
 from environments.model import Chaos, Edge, Environment
 from health import built as state
-from health.part_state import DOWN_PREFIX, HEALTHY_STATE
+from health.part_state import DOWN_PREFIX, HEALTHY_STATE, NO_TUNNEL, PartState
 from provisioning.session import Session
 from results.services import PUBLIC, VISITORS
 from results.timers import Budget, Timers
@@ -112,8 +112,8 @@ class FakeTarget:
 
     folder: Path
     powers: Powers = field(default_factory=Powers)
-    states: dict[str, str] = field(default_factory=lambda: {"site": HEALTHY_STATE})
-    public_host: str = HEALTHY_STATE
+    states: dict[str, PartState] = field(default_factory=lambda: {"site": HEALTHY_STATE})
+    public_host: PartState = HEALTHY_STATE
     machines_down: Callable[[], list[str]] | None = None  # in place of the powers' states
     announcer_and_leader: Callable[[], Mapping[str, str]] = dict
     recorders: dict[str, FakeProcess] = field(default_factory=dict)
@@ -161,7 +161,7 @@ class FakeTarget:
         DrillRun(self.session, healer, drill, 1, self.folder / "drill", "again", self.add_message, self.clock_s).run()
         return evaluate_record(self.history)
 
-    def read_states(self, timeout_s: float | None = None) -> Mapping[str, str]:
+    def read_states(self, timeout_s: float | None = None) -> Mapping[str, PartState]:
         return dict(self.states)
 
     def read_machines_down(self) -> list[str]:
@@ -328,7 +328,7 @@ def test_drill_needs_no_public_host(fake_target: FakeTarget) -> None:
 
 
 def test_drill_does_not_start_on_unhealthy_target(fake_target: FakeTarget) -> None:
-    fake_target.states["site"] = "HTTP 500"
+    fake_target.states["site"] = PartState("HTTP 500")
     with pytest.raises(DrillNotStarted, match=r"not healthy.*site: HTTP 500"):
         fake_target.run()
     assert not (fake_target.folder / "drill").exists()
@@ -336,7 +336,7 @@ def test_drill_does_not_start_on_unhealthy_target(fake_target: FakeTarget) -> No
 
 
 def test_drill_fails_when_public_host_stays_unreachable(fake_target: FakeTarget) -> None:
-    fake_target.on_fault = lambda: setattr(fake_target, "public_host", "no connection to the tunnel")
+    fake_target.on_fault = lambda: setattr(fake_target, "public_host", NO_TUNNEL)
     result = fake_target.run()
     assert result.finding.verdict is Verdict.REFUTED
     assert "found public host: no connection to the tunnel" in result.finding.reason
@@ -478,7 +478,7 @@ def test_drill_waits_for_site_after_faults_are_undone(fake_target: FakeTarget) -
 
     def fail() -> None:
         fake_target.get_probe_error = lambda: "OSError: HTTP 500"
-        fake_target.states["site"] = "HTTP 500"
+        fake_target.states["site"] = PartState("HTTP 500")
         threading.Timer(1.8, recover).start()
 
     fake_target.on_fault = fail
@@ -554,7 +554,7 @@ def test_only_the_monitor_asks_a_target_that_is_recovering(
         return check_healthy(target)
 
     def break_site() -> None:
-        fake_target.states["site"] = "HTTP 500"
+        fake_target.states["site"] = PartState("HTTP 500")
         record = fake_target.folder / "drill" / FILE
         poll("the monitor's check", lambda: "HTTP 500" in record.read_text(), timeout_s=10, interval_s=0.05)
 
@@ -565,7 +565,7 @@ def test_only_the_monitor_asks_a_target_that_is_recovering(
 
 
 def test_drill_fails_when_target_does_not_recover(fake_target: FakeTarget) -> None:
-    fake_target.on_fault = lambda: fake_target.states.update(nodes="srvk8s-worker01 NotReady")
+    fake_target.on_fault = lambda: fake_target.states.update(nodes=PartState("srvk8s-worker01 NotReady"))
     finding = fake_target.run().finding
     assert finding == Finding(
         Verdict.REFUTED, "expected a healthy target within 2 s (boot 2 s), found nodes: srvk8s-worker01 NotReady"

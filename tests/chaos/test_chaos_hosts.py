@@ -21,7 +21,8 @@ from clients.proxmox import OFFLINE, locate_machines
 from clients.ssh import Shell
 from common.errors import ActionFailed
 from common.verdict import NotTested, Verdict
-from diagnosis.cause import Analysis, Checks, MachineReport
+from diagnosis.answer import conclude
+from diagnosis.cause import Checks, Findings, MachineReport
 from environments.placement import place_machines
 from health.part_state import HEALTHY_STATE
 from health.roles import RoleSnapshot
@@ -211,7 +212,7 @@ def test_status_names_a_lost_host_once_and_sends_commands_to_the_right_one():
         checks = Checks(dict.fromkeys(parts, HEALTHY_STATE), {}, {}, HEALTHY_STATE, HEALTHY_STATE, HEALTHY_STATE)
         inside = {name: MachineReport() for name in placed if name not in power}
         checks = replace(checks, power=dict.fromkeys(placed, "running") | power, inside=inside, hosts=placed)
-        return Analysis(environment, "cluster", checks).answer()
+        return conclude(Findings(environment, "cluster", checks))
 
     lost = answer({name: OFFLINE for name, host in placed.items() if host == "pve2"})
     assert lost.sentence == "The site works, without redundancy: the host pve2 is offline."

@@ -24,13 +24,14 @@ from clients.wordpress import WordPressClient
 from common.poll import DeadlineExceeded
 from common.verdict import Verdict
 from diagnosis import checks as status
-from diagnosis.cause import Analysis, Checks, MachineReport, SiteState
+from diagnosis.answer import conclude
+from diagnosis.cause import Checks, Findings, MachineReport, SiteState
 from diagnosis.output import parts
 from environments.placement import place_machines
 from environments.roles import Role
 from health import page_cache
 from health.built import CACHES, METALLB
-from health.part_state import HEALTHY_STATE
+from health.part_state import HEALTHY_STATE, PartState
 from health.roles import RoleSnapshot
 from provisioning.session import Session
 from results.impact import Impact
@@ -109,23 +110,27 @@ def look_through(port, monkeypatch):
 
 def test_site_is_not_healthy_while_only_stored_pages_are_served(site, monkeypatch):
     target = look_through(site.right, monkeypatch)
-    assert (target.readers(), target.front_page(), target._caches()) == ({"inside": "healthy"}, "healthy", "healthy")
+    assert (target.readers(), target.front_page(), target._caches()) == (
+        {"inside": HEALTHY_STATE},
+        HEALTHY_STATE,
+        HEALTHY_STATE,
+    )
     site.pages.status = 500
-    assert (target.readers(), target.front_page()) == ({"inside": "healthy"}, "HTTP 500")
-    assert target._caches() == f"{FIRST.name} (HTTP 500); {SECOND.name} (HTTP 500)"
+    assert (target.readers(), target.front_page()) == ({"inside": HEALTHY_STATE}, PartState("HTTP 500"))
+    assert str(target._caches()) == f"{FIRST.name} (HTTP 500); {SECOND.name} (HTTP 500)"
 
 
 def test_cache_that_answers_for_wordpress_is_named(site, monkeypatch):
     target = look_through(site.wrong, monkeypatch)
     assert target.readers() == {"inside": HEALTHY_STATE}
-    assert target.front_page() == "a page from the cache on cache01 instead of WordPress's response"
+    assert str(target.front_page()) == "a page from the cache on cache01 instead of WordPress's response"
 
 
 def test_stored_page_does_not_make_the_public_host_healthy(monkeypatch):
     label = {"x-cache": ("stale",), "x-cache-name": ("cache01",)}
     get = Mock(return_value=PublicResponse(200, label, b"<html><body><p>Hello</p></body></html>"))
     monkeypatch.setattr(PublicHost, "get", get)
-    assert create_target(environment=CACHED).public_host().startswith("a page from the cache on cache01")
+    assert str(create_target(environment=CACHED).public_host()).startswith("a page from the cache on cache01")
     assert "Cookie" in get.call_args.args[1]
 
 
@@ -260,22 +265,42 @@ WELL = Checks(
     account=HEALTHY_STATE,
     readers=dict.fromkeys(("inside", "public"), HEALTHY_STATE),
 )
-DEAD = {"replicas": "0 of 3 are Ready", "site": "HTTP 503", CACHES: "a (HTTP 503)", METALLB: "no answer: Timeout"}
+DEAD = {
+    "replicas": PartState("0 of 3 are Ready"),
+    "site": PartState("HTTP 503"),
+    CACHES: PartState("a (HTTP 503)"),
+    METALLB: PartState.unread("Timeout"),
+}
 
 
 @pytest.mark.parametrize(
     ("states", "public", "site", "words"),
     [
         ({}, HEALTHY_STATE, SiteState.HEALTHY, "every part is healthy"),
-        (DEAD, "HTTP 503", SiteState.DOWN, "down, apart from cached pages: Kubernetes reports of its replicas: 0 of 3"),
-        ({CACHES: "a (HTTP 503)"}, HEALTHY_STATE, SiteState.REDUCED, "not through the page cache on a (HTTP 503)"),
-        ({METALLB: "HTTP 503"}, HEALTHY_STATE, SiteState.REDUCED, "MetalLB's address 172.31.0.110 fails"),
-        ({"site": "no answer: Timeout"}, HEALTHY_STATE, SiteState.REDUCED, "the virtual address 172.31.0.100 fails"),
+        (
+            DEAD,
+            PartState("HTTP 503"),
+            SiteState.DOWN,
+            "down, apart from cached pages: Kubernetes reports of its replicas: 0 of 3",
+        ),
+        (
+            {CACHES: PartState("a (HTTP 503)")},
+            HEALTHY_STATE,
+            SiteState.REDUCED,
+            "not through the page cache on a (HTTP 503)",
+        ),
+        ({METALLB: PartState("HTTP 503")}, HEALTHY_STATE, SiteState.REDUCED, "MetalLB's address 172.31.0.110 fails"),
+        (
+            {"site": PartState.unread("Timeout")},
+            HEALTHY_STATE,
+            SiteState.REDUCED,
+            "the virtual address 172.31.0.100 fails",
+        ),
     ],
 )
 def test_status_names_the_part_that_fails(states, public, site, words):
     checks = replace(WELL, states={**WELL.states, **states}, public=public)
-    answer = Analysis(CACHED, "cached", checks).answer()
+    answer = conclude(Findings(CACHED, "cached", checks))
     assert (answer.site, words in answer.sentence) == (site, True), answer.sentence
     assert parts(CACHED, checks)["readers, public"] == HEALTHY_STATE
 
@@ -297,5 +322,5 @@ def test_status_lists_the_vms_of_a_cluster_once(tmp_path, monkeypatch):
     environment = load("cluster").model_copy(update={"edge": None, "page_cache": None})
     checks = status.run_checks(Session(environment, State(tmp_path)), 30)
     assert {*checks.power.values()} == {"missing"}
-    assert checks.states["machines"].startswith("down: ")
+    assert str(checks.states["machines"]).startswith("down: ")
     assert hypervisor.vms.call_count == 1

@@ -24,15 +24,15 @@ from diagnosis import glance
 from diagnosis.cause import Cause, MachineReport, SiteState, Trace
 from environments.secret import SecretRef
 from health.built import HealthUnknown, require_healthy, run_check
-from health.part_state import HEALTHY_STATE, TIMED_OUT, UNFINISHED
+from health.part_state import HEALTHY_STATE, TIMED_OUT, UNFINISHED, PartState
 from provisioning.session import Session
 from steps.site import people
 from tests.chaos.test_chaos_fault import ENVIRONMENT, MACHINES
 from tests.diagnosis.test_status import CLUSTER, HEALTHY, PARTS, analyze, change_checks
 
 SLOW = MachineReport(unknown=status.SLOW)
-DOWN = {"site": "HTTP 500", status.PUBLIC: "HTTP 500"}
-FULL = Trace("cannot write", pages=(Cause("too many connections", ("KILL 1",)),))
+DOWN = {"site": PartState("HTTP 500"), status.PUBLIC: PartState("HTTP 500")}
+FULL = Trace(PartState("cannot write"), pages=(Cause("too many connections", ("KILL 1",)),))
 
 
 @given(
@@ -48,7 +48,7 @@ def test_late_checks_give_no_command_and_hide_no_cause(parts, machines, late, vi
     assert (answer.commands, answer.is_certain) == ((), False)
     assert "these checks did not finish" in answer.sentence
     assert answer.site is not SiteState.DOWN or TIMED_OUT in visits
-    answer = analyze(change_checks(checks, {"site": "HTTP 500"}, public="HTTP 500", trace=FULL))
+    answer = analyze(change_checks(checks, {"site": PartState("HTTP 500")}, public=PartState("HTTP 500"), trace=FULL))
     assert (answer.sentence, answer.commands) == ("The site is down: too many connections.", ("KILL 1",))
 
 
@@ -155,7 +155,7 @@ def test_machine_is_not_reset_while_its_power_is_unknown():
     ("states", "error"),
     [
         ({"nodes": TIMED_OUT, "site": HEALTHY_STATE}, HealthUnknown),
-        ({"nodes": TIMED_OUT, "database": "down: srvdbm01"}, NotYet),
+        ({"nodes": TIMED_OUT, "database": PartState.down(["srvdbm01"])}, NotYet),
         ({"site": TIMED_OUT}, NotYet),
     ],
 )
@@ -165,7 +165,7 @@ def test_guards_tell_an_unhealthy_target_from_an_unchecked_one(states, error):
     assert raised.type is error
 
 
-@pytest.mark.parametrize(("page", "error"), [(TIMED_OUT, DeadlineExceeded), ("HTTP 500", AssertionError)])
+@pytest.mark.parametrize(("page", "error"), [(TIMED_OUT, DeadlineExceeded), (PartState("HTTP 500"), AssertionError)])
 def test_check_fails_for_an_error_and_not_for_a_late_page(page, error, monkeypatch):
     monkeypatch.setattr(people.Tracer, "trace", lambda _: Trace())
     monkeypatch.setattr(people.TargetState, "front_page", lambda _: page)
@@ -176,7 +176,7 @@ def test_check_fails_for_an_error_and_not_for_a_late_page(page, error, monkeypat
 
 def test_first_line_says_what_visitors_get(hang, monkeypatch):
     assert glance.describe_visit(lambda: HEALTHY_STATE).startswith("Visitors get the front page in ")
-    assert glance.describe_visit(lambda: "HTTP 500").startswith("Visitors get no front page (HTTP 500).")
+    assert glance.describe_visit(lambda: PartState("HTTP 500")).startswith("Visitors get no front page (HTTP 500).")
     assert glance.describe_visit(Mock(side_effect=OSError)).startswith("This computer gets no front page")
     monkeypatch.setattr(glance, "WAIT_S", 0.01)
     assert glance.describe_visit(hang).startswith("Visitors have no front page after 0.01 s.")

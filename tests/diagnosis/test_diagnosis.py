@@ -20,7 +20,7 @@ from diagnosis.output import show
 from diagnosis.replicas import parse_replicas
 from diagnosis.trace import Tracer
 from environments.roles import Role
-from health.part_state import HEALTHY_STATE
+from health.part_state import HEALTHY_STATE, PartState
 from provisioning.target import manual
 from tests.chaos.test_chaos_fault import ENVIRONMENT, create_target
 from tests.diagnosis.test_status import HEALTHY, UNREACHABLE, analyze, change_checks, power_off
@@ -72,7 +72,7 @@ def test_replicas_that_serve_people_are_healthy(conclude):
 
 def test_empty_page_is_explained_by_wordpress(conclude):
     rendering = {"error": 'The theme directory "next" does not exist.', "theme": "twentytwenty"}
-    answer = conclude(print_replica((200, ""), rendering=rendering), "an empty page")
+    answer = conclude(print_replica((200, ""), rendering=rendering), PartState("an empty page"))
     assert answer.sentence == (
         'The site is down: WordPress responds with an empty page: The theme directory "next" does not exist.'
     )
@@ -93,7 +93,9 @@ def test_fatal_error_is_quoted_and_only_optional_code_is_moved_away(conclude, fi
     line = (
         f"[Sat Dec 26 03:00:00 2026] [php:error] [pid 9] PHP Fatal error:  Uncaught Error: no in /var/www/html/{file}:3"
     )
-    answer = conclude(print_replica((500, "<p>There has been a critical error.</p>"), log=[line]), "HTTP 500")
+    answer = conclude(
+        print_replica((500, "<p>There has been a critical error.</p>"), log=[line]), PartState("HTTP 500")
+    )
     assert f"HTTP 500: PHP Fatal error: Uncaught Error: no in /var/www/html/{file}:3" in answer.sentence
     assert answer.evidence[0] == "the response: There has been a critical error."
     assert ("two minutes" in answer.evidence[1]) is bool(moved)
@@ -125,7 +127,7 @@ def test_only_idle_connections_of_the_largest_holder_are_killed(conclude):
     clients = [(1, "report", "Sleep"), (2, "report", "Sleep"), (3, "wordpress", "Sleep"), (4, "report", "Query")]
     server = "".join(f"client\t{id_}\t{user}\t10.0.0.9\t{command}\t900\t\t\n" for id_, user, command in clients)
     probe = {"stage": "database", "number": 1040, "error": "Too many connections"}
-    answer = conclude(print_replica((500, ""), probe=probe), "HTTP 500", server=server)
+    answer = conclude(print_replica((500, ""), probe=probe), PartState("HTTP 500"), server=server)
     assert answer.sentence == "The site is down: the database on srvdbm-sql01: error 1040, Too many connections."
     assert answer.evidence[0].startswith("report@10.0.0.9 has 2 idle connections")
     assert [command.split(" | ")[0] for command in answer.commands] == ['echo "KILL 1; KILL 2"']
@@ -195,7 +197,7 @@ def test_unknown_error_is_quoted_without_a_command_and_stays_text(conclude):
 
 
 def test_error_page_without_a_cause_is_no_unfinished_check():
-    answer = analyze(change_checks(HEALTHY, {"site": "HTTP 500"}))
+    answer = analyze(change_checks(HEALTHY, {"site": PartState("HTTP 500")}))
     assert (answer.site, answer.commands) == (SiteState.REDUCED, ())
     assert answer.sentence.endswith("a request to 172.31.0.100 failed (HTTP 500), and no cause was found.")
 
@@ -246,13 +248,13 @@ def test_second_announcer_is_a_fault_although_requests_arrive(conclude):
 
 
 def test_machine_without_power_comes_before_the_error_that_it_causes():
-    trace = Trace("cannot write", pages=(Cause("the database: error 2002", ()),))
+    trace = Trace(PartState("cannot write"), pages=(Cause("the database: error 2002", ()),))
     answer = analyze(replace(power_off("srvdbm-sql01"), trace=trace))
     assert answer.sentence == "The site is down: the SQL node srvdbm-sql01 has no power."
 
 
 def test_lost_worker_does_not_hide_the_cause():
-    checks = change_checks(power_off(WORKERS[0]), {"site": "HTTP 500"}, public="HTTP 500")
+    checks = change_checks(power_off(WORKERS[0]), {"site": PartState("HTTP 500")}, public=PartState("HTTP 500"))
     answer = analyze(replace(checks, trace=Trace(pages=(Cause("a plugin fails", ("mv a b",)),))))
     assert (answer.sentence, len(answer.commands)) == ("The site is down: a plugin fails.", 2)
 

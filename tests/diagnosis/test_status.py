@@ -29,7 +29,8 @@ from common import background
 from common.provider_interface import ProviderDown
 from diagnosis import checks as status
 from diagnosis import command as status_command
-from diagnosis.cause import Analysis, Checks, Conclusion, MachineReport, SiteState
+from diagnosis.answer import conclude
+from diagnosis.cause import Checks, Conclusion, Findings, MachineReport, SiteState
 from diagnosis.output import parts, show
 from environments.load import find_environment, load_environment
 from environments.model import Machine
@@ -38,7 +39,7 @@ from environments.secret import SecretRef
 from haproof.commands import chaos as commands
 from health import nas
 from health.built import list_parts, run_check
-from health.part_state import DOWN_PREFIX, HEALTHY_STATE, NO_ADDRESS, NO_RESPONSE, NO_TABLES, NO_TUNNEL
+from health.part_state import HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, PartState
 from lab import __main__ as lab_commands
 from lab import provider
 from provisioning.actions.ndb import NdbCluster
@@ -48,7 +49,7 @@ from tests.support.lab_client import SECRET, TEMPLATE, LabClient
 
 PARTS = ("machines", "nodes", "restarts", "endpoints", "replicas", "add-ons", "database", "site")
 CLUSTER = PARTS[1:6]
-UNREACHABLE = f"{NO_RESPONSE}MaxRetryError"
+UNREACHABLE = PartState.unread("MaxRetryError")
 HEALTHY = Checks(
     states=dict.fromkeys(PARTS, HEALTHY_STATE),
     power={machine.name: "running" for machine in MACHINES},
@@ -59,20 +60,24 @@ HEALTHY = Checks(
 )
 NETWORK = ("ip -brief address", "ip route get 172.31.0.1")
 # Machines that the site cannot do without, and what visitors get when one of them is down.
-SINGLE_POINTS = {"srvdbm-sql01": "HTTP 500", "srv-nfs01": f"{NO_RESPONSE}TimeoutError", "srv-tunnel01": NO_TUNNEL}
+SINGLE_POINTS = {
+    "srvdbm-sql01": PartState("HTTP 500"),
+    "srv-nfs01": PartState.unread("TimeoutError"),
+    "srv-tunnel01": NO_TUNNEL,
+}
 
 
 def analyze(checks: Checks) -> Conclusion:
-    return Analysis(ENVIRONMENT, "lab", checks).answer()
+    return conclude(Findings(ENVIRONMENT, "lab", checks))
 
 
-def change_checks(checks: Checks, states: Mapping[str, str], **changes: Any) -> Checks:
+def change_checks(checks: Checks, states: Mapping[str, PartState], **changes: Any) -> Checks:
     return replace(checks, states={**checks.states, **states}, **changes)
 
 
 def power_off(*names: str, checks: Checks = HEALTHY) -> Checks:
     """Return the results of the checks while these machines are off, with all symptoms."""
-    states = {"machines": f"{DOWN_PREFIX}{', '.join(names)}"}
+    states = {"machines": PartState.down(names)}
     if "srvk8s-master01" in names:
         states |= dict.fromkeys(CLUSTER, UNREACHABLE)
     if "srvdbm-mgm01" in names:
@@ -89,7 +94,7 @@ def power_off(*names: str, checks: Checks = HEALTHY) -> Checks:
     )
 
 
-def stop_service(name: str, service: str, state: str = "inactive") -> Checks:
+def stop_service(name: str, service: str, state: PartState = "inactive") -> Checks:
     return replace(HEALTHY, inside={**HEALTHY.inside, name: MachineReport({service: state})})
 
 
@@ -112,7 +117,9 @@ def test_only_machines_that_take_site_down_are_named() -> None:
 
 
 def test_site_is_down_only_without_both_data_nodes() -> None:
-    checks = change_checks(power_off("srvdbm01", "srvdbm02"), {"site": "HTTP 500"}, public="HTTP 500")
+    checks = change_checks(
+        power_off("srvdbm01", "srvdbm02"), {"site": PartState("HTTP 500")}, public=PartState("HTTP 500")
+    )
     assert re.search(r"down: the NDB data node srvdbm01 .*, and the NDB data node srvdbm02", analyze(checks).sentence)
     assert analyze(power_off("srvdbm01", "srvdbm-mgm01")).site is SiteState.REDUCED
 
@@ -144,7 +151,7 @@ def test_full_storage_of_the_hypervisor_is_named() -> None:
         update={"hypervisor": ENVIRONMENT.hypervisor.model_copy(update={"provider": None})}
     )
     checks = replace(power_off("srvdbm-sql01"), power={**HEALTHY.power, "srvdbm-sql01": "io-error"})
-    conclusion = Analysis(environment, "my.toml", checks).answer()
+    conclusion = conclude(Findings(environment, "my.toml", checks))
     assert conclusion.sentence.endswith("srvdbm-sql01 is paused after a disk error: its storage may be full.")
     assert conclusion.commands == ("ssh root@172.31.0.1 pvesm status", "ssh root@172.31.0.1 qm resume 220")
 
@@ -186,7 +193,7 @@ def test_healthy_machines_are_not_reset_if_this_computer_has_no_route(
         commands,
     )
     environment = ENVIRONMENT.model_copy(update={"edge": None})
-    conclusion = Analysis(environment, "lab", replace(checks, public=states["site"])).answer()
+    conclusion = conclude(Findings(environment, "lab", replace(checks, public=states["site"])))
     assert conclusion.site is (SiteState.UNKNOWN if CLUSTER_NETWORK in lost else SiteState.REDUCED)
     assert conclusion.commands == commands
 
@@ -231,7 +238,7 @@ def test_api_server_with_etcd_majority_is_a_cause() -> None:
     environment = ENVIRONMENT.model_copy(update={"machines": (*MACHINES, third)})
     checks = power_off(first.name)
     inside = {**checks.inside, second.name: MachineReport({"kube-apiserver": "down"}), third.name: MachineReport()}
-    assert Analysis(environment, "lab", replace(checks, inside=inside)).answer().commands == (
+    assert conclude(Findings(environment, "lab", replace(checks, inside=inside))).commands == (
         f"haproof lab qm start {first.vmid}",
         f"haproof lab exec {second.name} -- systemctl restart kubelet",
     )
@@ -240,7 +247,10 @@ def test_api_server_with_etcd_majority_is_a_cause() -> None:
 def test_full_disk_is_the_cause_and_service_is_restarted_last() -> None:
     full_disk = MachineReport({"mysql": "failed"}, ("/var",))
     checks = change_checks(
-        HEALTHY, {"site": "HTTP 500"}, public="HTTP 500", inside={**HEALTHY.inside, "srvdbm-sql01": full_disk}
+        HEALTHY,
+        {"site": PartState("HTTP 500")},
+        public=PartState("HTTP 500"),
+        inside={**HEALTHY.inside, "srvdbm-sql01": full_disk},
     )
     conclusion = analyze(checks)
     assert conclusion.sentence == "The site is down: the SQL node srvdbm-sql01 has no room left in /var."
@@ -274,7 +284,7 @@ def test_only_running_drill_is_stopped_before_heal(doing: str, stop_commands: tu
 
 
 def test_hypervisor_that_does_not_respond_is_no_outage() -> None:
-    conclusion = analyze(change_checks(HEALTHY, {"machines": f"{NO_RESPONSE}HypervisorError"}, power={}))
+    conclusion = analyze(change_checks(HEALTHY, {"machines": PartState.unread("HypervisorError")}, power={}))
     assert conclusion.site is SiteState.REDUCED
     assert conclusion.sentence == "The site works, with a fault: the hypervisor's API does not respond."
 
@@ -283,7 +293,7 @@ def test_rejected_token_is_not_repaired_by_a_restart_of_the_api() -> None:
     """The administrator has mistyped it, or it has expired."""
     reject = Mock(side_effect=ResourceException(401, "invalid token value!", ""))
     client = ProxmoxClient(ENVIRONMENT.hypervisor.model_copy(update={"token": SecretRef(reference="env:PATH")}))
-    state = run_check(lambda: str(client._once(lambda _: SimpleNamespace(get=reject), "get", "time", {})))
+    state = run_check(lambda: PartState(client._once(lambda _: SimpleNamespace(get=reject), "get", "time", {})))
     conclusion = analyze(change_checks(HEALTHY, {"machines": state}, power={}))
     assert conclusion.sentence.startswith("The site works, with a fault: the hypervisor's API rejects the token in ")
     assert conclusion.commands == ()
@@ -308,7 +318,7 @@ NOTHING_RESPONDS = replace(HEALTHY, states=dict.fromkeys(PARTS, UNREACHABLE), po
     ],
 )
 def test_public_side_shows_whose_network_is_down(
-    public: str, account: str, site: SiteState, phrase: str, commands: tuple[str, ...]
+    public: PartState, account: PartState, site: SiteState, phrase: str, commands: tuple[str, ...]
 ) -> None:
     conclusion = analyze(replace(NOTHING_RESPONDS, public=public, account=account))
     assert (conclusion.site, phrase in conclusion.sentence, conclusion.commands) == (site, True, commands), (
@@ -318,8 +328,8 @@ def test_public_side_shows_whose_network_is_down(
 
 def test_environment_without_public_side_has_conclusion() -> None:
     environment = ENVIRONMENT.model_copy(update={"edge": None})
-    assert Analysis(environment, "lab", HEALTHY).answer().site is SiteState.HEALTHY
-    conclusion = Analysis(environment, "lab", replace(NOTHING_RESPONDS, public=UNREACHABLE)).answer()
+    assert conclude(Findings(environment, "lab", HEALTHY)).site is SiteState.HEALTHY
+    conclusion = conclude(Findings(environment, "lab", replace(NOTHING_RESPONDS, public=UNREACHABLE)))
     assert (conclusion.site, conclusion.commands) == (SiteState.UNKNOWN, (*NETWORK, "ping 172.31.0.1"))
 
 
@@ -329,14 +339,19 @@ def test_environment_without_public_side_has_conclusion() -> None:
         ({"public": NO_TUNNEL}, SiteState.DOWN, "though cloudflared runs", "systemctl restart cloudflared"),
         ({"public": NO_ADDRESS}, SiteState.DOWN, "its name has no address", "curl -v https://www.example.org/"),
         (
-            {"public": NO_TUNNEL, "account": "not as declared: www.example.org is the tunnel's"},
+            {"public": NO_TUNNEL, "account": PartState("not as declared: www.example.org is the tunnel's")},
             SiteState.DOWN,
             "Cloudflare is not set up as declared",
             "haproof build --env lab --plan",
         ),
-        ({"public": "Access asks every visitor to log in"}, SiteState.DOWN, "Access asks every visitor", "curl"),
         (
-            {"access": "open to everybody"},
+            {"public": PartState("Access asks every visitor to log in")},
+            SiteState.DOWN,
+            "Access asks every visitor",
+            "curl",
+        ),
+        (
+            {"access": PartState("open to everybody")},
             SiteState.REDUCED,
             "the administration is open to everybody",
             "haproof build",
@@ -356,16 +371,16 @@ def test_public_side_is_the_cause_when_inside_works(
 @pytest.mark.parametrize(
     ("public", "phrase", "command"),
     [
-        ("HTTP 403", "https://www.example.org/ fails (HTTP 403)", "curl -v https://www.example.org/"),
+        (PartState("HTTP 403"), "https://www.example.org/ fails (HTTP 403)", "curl -v https://www.example.org/"),
         (NO_TUNNEL, "though cloudflared runs", "haproof lab exec srv-tunnel02 -- systemctl restart cloudflared"),
     ],
 )
-def test_one_of_two_tunnel_machines_is_not_the_cause(public: str, phrase: str, command: str) -> None:
+def test_one_of_two_tunnel_machines_is_not_the_cause(public: PartState, phrase: str, command: str) -> None:
     (first,) = ENVIRONMENT.with_role(Role.TUNNEL)
     second = first.model_copy(update={"name": "srv-tunnel02", "vmid": first.vmid + 50})
     environment = ENVIRONMENT.model_copy(update={"machines": (*MACHINES, second)})
     checks = replace(HEALTHY, inside={**HEALTHY.inside, second.name: MachineReport()})
-    conclusion = Analysis(environment, "lab", replace(power_off(first.name, checks=checks), public=public)).answer()
+    conclusion = conclude(Findings(environment, "lab", replace(power_off(first.name, checks=checks), public=public)))
     assert phrase in conclusion.sentence
     assert conclusion.commands[0] == command
     assert conclusion.commands[-1] == f"haproof lab qm start {first.vmid}"
@@ -373,12 +388,18 @@ def test_one_of_two_tunnel_machines_is_not_the_cause(public: str, phrase: str, c
 
 def test_reports_of_kubernetes_and_database_are_used_last() -> None:
     conclusion = analyze(
-        change_checks(HEALTHY, {"replicas": "0 of 3 replicas are Ready", "site": "HTTP 503"}, public="HTTP 503")
+        change_checks(
+            HEALTHY,
+            {"replicas": PartState("0 of 3 replicas are Ready"), "site": PartState("HTTP 503")},
+            public=PartState("HTTP 503"),
+        )
     )
     assert "Kubernetes reports of its replicas: 0 of 3 replicas are Ready" in conclusion.sentence
-    database_conclusion = analyze(change_checks(HEALTHY, {"database": f"{DOWN_PREFIX}srvdbm02"}))
+    database_conclusion = analyze(change_checks(HEALTHY, {"database": PartState.down(["srvdbm02"])}))
     assert database_conclusion.commands == ("haproof lab exec srvdbm02 -- systemctl restart ndbmtd",)
-    api_conclusion = analyze(change_checks(HEALTHY, dict.fromkeys([*CLUSTER, "site"], UNREACHABLE), public="HTTP 503"))
+    api_conclusion = analyze(
+        change_checks(HEALTHY, dict.fromkeys([*CLUSTER, "site"], UNREACHABLE), public=PartState("HTTP 503"))
+    )
     assert "the Kubernetes API on srvk8s-master01 does not respond" in api_conclusion.evidence
     assert (api_conclusion.sentence, api_conclusion.commands) == (
         "The site is down (HTTP 503). No cause was found.",
@@ -390,15 +411,15 @@ def test_reports_of_kubernetes_and_database_are_used_last() -> None:
     ("status_code", "location", "body", "state"),
     [
         (200, "", b"<html><body>Hello world!</body></html>", HEALTHY_STATE),
-        (200, "", b"", "an empty page"),
+        (200, "", b"", PartState("an empty page")),
         (302, "https://shop.example.net/", b"", HEALTHY_STATE),
-        (302, "/home/", b"", "endless redirects, to /home/"),
+        (302, "/home/", b"", PartState("endless redirects, to /home/")),
         (302, "http://172.31.0.100/wp-admin/install.php", b"", NO_TABLES),
-        (500, "", b"", "HTTP 500"),
+        (500, "", b"", PartState("HTTP 500")),
     ],
 )
 def test_empty_page_and_redirect_to_installer_are_outages(
-    status_code: int, location: str, body: bytes, state: str, monkeypatch: pytest.MonkeyPatch
+    status_code: int, location: str, body: bytes, state: PartState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """WordPress redirects all visitors to it if the database has lost its tables."""
     response = requests.Response()
@@ -414,7 +435,7 @@ def test_empty_page_and_redirect_to_installer_are_outages(
 def test_page_behind_a_redirect_must_be_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     pages = {"/": PublicResponse(301, {"location": ("/de/",)}, b""), "/de/": PublicResponse(200, {}, b"")}
     monkeypatch.setattr(PublicHost, "get", lambda _, path, **__: pages[path])
-    assert create_target().public_host() == "an empty page"
+    assert create_target().public_host() == PartState("an empty page")
 
 
 def test_missing_tables_are_the_cause() -> None:
@@ -428,9 +449,9 @@ def test_missing_tables_are_the_cause() -> None:
 def test_only_missing_member_is_restarted_if_another_name_starts_alike() -> None:
     machines = [m.model_copy(update={"name": "srvdbm0"}) if m.name == "srvdbm01" else m for m in MACHINES]
     environment = ENVIRONMENT.model_copy(update={"machines": tuple(machines)})
-    checks = change_checks(HEALTHY, {"database": f"{DOWN_PREFIX}srvdbm02"})
+    checks = change_checks(HEALTHY, {"database": PartState.down(["srvdbm02"])})
     checks = replace(checks, inside={machine.name: MachineReport() for machine in machines})
-    assert Analysis(environment, "lab", checks).answer().commands == (
+    assert conclude(Findings(environment, "lab", checks)).commands == (
         "haproof lab exec srvdbm02 -- systemctl restart ndbmtd",
     )
 
@@ -468,10 +489,10 @@ def test_commands_use_ssh_without_provider() -> None:
     environment = ENVIRONMENT.model_copy(
         update={"hypervisor": ENVIRONMENT.hypervisor.model_copy(update={"provider": None})}
     )
-    assert Analysis(environment, "my.toml", power_off("srvdbm-sql01")).answer().commands == (
+    assert conclude(Findings(environment, "my.toml", power_off("srvdbm-sql01"))).commands == (
         "ssh root@172.31.0.1 qm start 220",
     )
-    (restart,) = Analysis(environment, "my.toml", stop_service("srvdbm01", "ndbmtd")).answer().commands
+    (restart,) = conclude(Findings(environment, "my.toml", stop_service("srvdbm01", "ndbmtd"))).commands
     assert restart.startswith("ssh -i ")
     assert restart.endswith(" debian@10.20.20.211 sudo systemctl restart ndbmtd")
 
@@ -531,8 +552,10 @@ def test_stopped_keepalived_is_the_cause_where_machines_share_an_address() -> No
     report = status.parse_machine_report(environment, Role.NDB_SQL, output)
     inside = {m.name: report if m in nodes else MachineReport() for m in environment.machines}
     power = {m.name: "running" for m in environment.machines}
-    checks = change_checks(HEALTHY, {"site": "HTTP 500"}, public="HTTP 500", power=power, inside=inside)
-    conclusion = Analysis(environment, "ha", checks).answer()
+    checks = change_checks(
+        HEALTHY, {"site": PartState("HTTP 500")}, public=PartState("HTTP 500"), power=power, inside=inside
+    )
+    conclusion = conclude(Findings(environment, "ha", checks))
     assert conclusion.sentence.startswith("The site is down: keepalived is failed on the SQL node ")
     assert conclusion.commands[0].endswith(" -- systemctl restart keepalived")
 
@@ -625,12 +648,13 @@ def test_silent_nas_is_named_and_not_the_file_server_that_hangs_with_it() -> Non
     environment = load_environment(find_environment("nas"))
     checks = replace(
         HEALTHY,
-        states=dict.fromkeys(list_parts(environment), "HTTP 503") | {"machines": HEALTHY_STATE, "NAS": nas.SILENT},
+        states=dict.fromkeys(list_parts(environment), PartState("HTTP 503"))
+        | {"machines": HEALTHY_STATE, "NAS": nas.SILENT},
         power={machine.name: "running" for machine in environment.machines},
         inside={machine.name: MachineReport() for machine in environment.machines if machine.role is not Role.NFS},
-        public="HTTP 503",
+        public=PartState("HTTP 503"),
         readers={"inside": HEALTHY_STATE, "public": HEALTHY_STATE},
     )
-    answer = Analysis(environment, "nas", checks).answer()
+    answer = conclude(Findings(environment, "nas", checks))
     assert answer.sentence == "The site is down, apart from cached pages: the NAS at 172.31.0.5 does not respond."
     assert answer.commands == ("ping 172.31.0.5",)

@@ -1,15 +1,12 @@
-"""States are data: their words decide nothing, and the plain text of released callers means the same."""
+"""States are data: their words decide nothing."""
 
-import copy
-import json
 from dataclasses import replace
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from health import part_state
-from health.part_state import Kind, PartState, to_state
+from health.part_state import Kind, PartState
 from tests.diagnosis.test_status import HEALTHY, PARTS, analyze
 
 STATES = (
@@ -48,11 +45,12 @@ def test_other_words_change_neither_the_answer_nor_its_commands(states, outside,
     assert answer(lambda state: reword(state, text)) == answer(lambda state: state)
 
 
-@pytest.mark.parametrize("state", STATES, ids=str)
-def test_plain_text_and_copies_have_the_same_facts(state):
-    assert vars(to_state(json.loads(json.dumps(state)))) == vars(copy.deepcopy(state)) == vars(state)
-
-
 def test_member_that_is_starting_is_not_down():
     state = PartState.down(["a", "b"], starting=["b"])
     assert (state, state.kind, state.machines, state.starting) == ("down: a, b (starting)", Kind.DOWN, ("a",), ("b",))
+
+
+def test_part_without_a_problem_is_healthy():
+    assert [PartState.of().is_healthy, PartState.of("", prefix="lost: ").is_healthy] == [True, True]
+    state = PartState.of("a", "b", prefix="lost: ")
+    assert (str(state), state.kind) == ("lost: a, b", Kind.FAULT)

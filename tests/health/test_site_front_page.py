@@ -6,7 +6,7 @@ import pytest
 
 from environments.site import Site
 from health.existing_front_page import read_front_page
-from health.part_state import HEALTHY_STATE
+from health.part_state import PartState
 from tests.support.existing_site import serve_by_https, serve_site
 from tests.support.served import run_server
 
@@ -33,7 +33,7 @@ def read(*replies):
 @pytest.mark.parametrize(
     ("reply", "state", "is_mistake"),
     [
-        ((200, {}, BLOG), HEALTHY_STATE, False),
+        ((200, {}, BLOG), "healthy", False),
         ((503, {}, "no healthy upstream"), "HTTP 503", False),
         ((302, {"Location": "/wp-login.php?redirect_to=/"}, ""), "behind a login", True),
         ((302, {"Location": "https://id.example.org/cdn-cgi/access/login/blog"}, ""), "behind a login", True),
@@ -46,11 +46,11 @@ def read(*replies):
 )
 def test_cause_is_named(reply, state, is_mistake):
     page = read(reply)
-    assert (state in page.state, page.is_mistake, page.doubt) == (True, is_mistake, "")
+    assert (state in str(page.state), page.is_mistake, page.doubt) == (True, is_mistake, "")
 
 
 def test_page_of_a_cache_or_a_proxy_is_not_the_site():
-    assert read((200, HIT, BLOG), (502, {}, "")).state == "HTTP 502"
+    assert read((200, HIT, BLOG), (502, {}, "")).state == PartState("HTTP 502")
     assert read((200, HIT, BLOG)).is_stored
     assert "no sign of WordPress" in read((200, {}, "Welcome to nginx")).doubt
 
