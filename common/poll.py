@@ -33,6 +33,11 @@ def poll(what: str, probe: Callable[[], Value | None], *, timeout_s: float, inte
             raise NotYet("nothing")
         return value
 
+    return repeat(what, attempt, timeout_s=timeout_s, interval_s=interval_s)
+
+
+def repeat(what: str, attempt: Callable[[], Value], *, timeout_s: float, interval_s: float) -> Value:
+    """Like `poll`, but only NotYet repeats `attempt`: None is a result."""
     retrying = Retrying(
         stop=stop_after_delay(timeout_s), wait=wait_fixed(interval_s), retry=retry_if_exception_type(NotYet)
     )

@@ -2,13 +2,12 @@
 
 import os
 import re
-import ssl
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-from pydantic import BaseModel, ValidationError
+from pydantic import ValidationError
 
 from common.errors import CommandError
 from common.formats import explain_newer
@@ -16,19 +15,7 @@ from common.lab_folder import move_paths
 from common.redaction.streams import OUTPUT
 from common.text import escape_line, limit_list
 from environments import validation
-from environments.model import (
-    Chaos,
-    Edge,
-    Environment,
-    Hypervisor,
-    Kubernetes,
-    Machine,
-    MachineBackups,
-    MetalLb,
-    Ndb,
-    Network,
-    WordPress,
-)
+from environments.model import Environment
 from environments.patterns import describe_pattern
 from environments.private import list_inline_secrets
 from environments.site import KEY, NEVER_BUILT, ExistingSite
@@ -40,7 +27,6 @@ FILES_MAX = 50  # that one environment consists of
 LINES_MAX, KEY_LENGTH_MAX = 8, 120  # in the message about a file
 # Types of pydantic's errors whose value is a number or a choice, and so no secret.
 QUOTED_ERRORS = ("enum", "literal_error", "greater_than", "greater_than_equal", "less_than", "less_than_equal")
-Model = TypeVar("Model", bound=BaseModel)
 
 
 class EnvironmentInvalid(CommandError):
@@ -180,7 +166,7 @@ def parse_environment(raw: dict[str, Any], path: Path) -> Environment:
         environment = Environment.model_validate(raw)
     except ValidationError as error:
         errors += _convert_errors(error)
-    errors += check_consistency(raw)
+    errors += validation.check_consistency(raw)
     if environment and not errors:
         errors += validation.check_database_clients(environment)
         errors += validation.check_database_network(environment)
@@ -235,14 +221,8 @@ def load_without_secrets(path: Path) -> Environment | ExistingSite:
 
 def require_site_files(site: ExistingSite, path: Path) -> None:
     """Raise EnvironmentInvalid unless every secret and certificate that `site` refers to can be used."""
-    errors = list(validation.check_secrets(site))
-    for key, file in (("site.ca", site.site.ca), ("hypervisor.ca", site.hypervisor.ca if site.hypervisor else None)):
-        try:
-            if file:
-                ssl.create_default_context(cafile=file)
-        except (OSError, ValueError):
-            errors.append(InvalidSetting(key, f"{file} cannot be used; expected a PEM file of certificates"))
-    if errors:
+    files = ("site.ca", site.site.ca), ("hypervisor.ca", site.hypervisor.ca if site.hypervisor else None)
+    if errors := [*validation.check_secrets(site), *validation.check_certificates(*files)]:
         raise EnvironmentInvalid(path, errors)
 
 
@@ -276,53 +256,3 @@ def _describe_error(item: Mapping[str, Any]) -> str:
         # Python's parsers of addresses and URLs quote parts of the value.
         return re.sub(r"""(['"])(.+?)\1""", lambda quoted: "…" if quoted[2] in value else quoted[0], message)
     return message
-
-
-def check_consistency(raw: dict[str, Any]) -> list[InvalidSetting]:
-    """Errors across several values, checked over the parts of the file that are valid on their own."""
-    networks = {name: net for name, value in _table(raw, "networks").items() if (net := _parsed(Network, value))}
-    rows = raw.get("machines")
-    rows = rows if isinstance(rows, list) else []
-    machines = [(index, machine) for index, value in enumerate(rows) if (machine := _parsed(Machine, value))]
-    hypervisor = _parsed(Hypervisor, raw.get("hypervisor"))
-    kubernetes = _parsed(Kubernetes, raw.get("kubernetes"))
-    metallb = _parsed(MetalLb, raw.get("metallb"))
-    ndb = _parsed(Ndb, raw.get("ndb"))
-    wordpress, edge = _parsed(WordPress, raw.get("wordpress")), _parsed(Edge, raw.get("edge"))
-    backups = _parsed(MachineBackups, raw.get("machine_backups"))
-    errors = list(validation.check_networks(networks, kubernetes))
-    # An invalid network may be the one that an address belongs to.
-    if networks and len(networks) == len(_table(raw, "networks")):
-        errors += validation.check_addresses(networks, machines)
-        errors += validation.check_virtual_addresses(networks, machines, kubernetes, ndb, metallb)
-        if metallb:
-            errors += validation.check_address_pool(metallb, networks, machines)
-    errors += validation.check_machines(machines, hypervisor.template.vmid if hypervisor else None)
-    valid_machines = [machine for _, machine in machines]
-    # An invalid machine may have the role or the name that would seem to be missing.
-    all_valid = bool(machines) and len(machines) == len(rows)
-    errors += validation.check_references(machines, kubernetes if all_valid else None, metallb, wordpress)
-    if all_valid:
-        errors += validation.check_roles(valid_machines, public="edge" in raw)
-        if ndb:
-            errors += validation.check_replicas(ndb, valid_machines)
-            errors += validation.check_sql_nodes(ndb, valid_machines)
-    if edge:
-        errors += validation.check_edge(edge)
-    if hypervisor:
-        errors += validation.check_hosts(hypervisor, machines, _parsed(Chaos, raw.get("chaos")))
-    if backups and hypervisor:
-        errors += validation.check_machine_backups(backups, hypervisor)
-    return errors
-
-
-def _table(raw: dict[str, Any], key: str) -> dict[str, Any]:
-    value = raw.get(key, {})
-    return value if isinstance(value, dict) else {}
-
-
-def _parsed(model: type[Model], value: Any) -> Model | None:
-    try:
-        return model.model_validate(value)
-    except ValidationError:
-        return None

@@ -3,7 +3,7 @@
 Its tables, with the checks of single values, are in `environments.sections`; checks across values are in
 `environments.validation`. Names of sizes end in their unit.
 """
-# ruff: noqa: PLC0414 - other packages import all tables from here
+# ruff: noqa: PLC0414 - other packages import tables from here
 
 from ipaddress import IPv4Address, IPv4Interface
 from typing import Annotated
@@ -12,57 +12,37 @@ from pydantic import Field, PrivateAttr, field_validator
 
 from common.formats import FORMAT
 from environments.roles import NAS_UNIT, ROLES, Role
-from environments.sections.backup import WEEKDAY as WEEKDAY
 from environments.sections.backup import Backup as Backup
-from environments.sections.backup import Keep as Keep
 from environments.sections.backup import MachineBackups as MachineBackups
 from environments.sections.backup import Period as Period
 from environments.sections.base import Section as Section
 from environments.sections.chaos import Chaos as Chaos
 from environments.sections.cluster import AddressRange as AddressRange
 from environments.sections.cluster import Cni as Cni
-from environments.sections.cluster import Containerd as Containerd
 from environments.sections.cluster import Helm as Helm
 from environments.sections.cluster import Kubernetes as Kubernetes
 from environments.sections.cluster import MetalLb as MetalLb
-from environments.sections.cluster import NameOrAddress as NameOrAddress
-from environments.sections.cluster import Range as Range
 from environments.sections.downloads import AptSource as AptSource
 from environments.sections.downloads import Manifest as Manifest
-from environments.sections.downloads import Sha256 as Sha256
 from environments.sections.edge import NO_EDGE as NO_EDGE
 from environments.sections.edge import Edge as Edge
-from environments.sections.edge import Google as Google
-from environments.sections.edge import HostName as HostName
 from environments.sections.edge import Imap as Imap
-from environments.sections.edge import OtpInbox as OtpInbox
 from environments.sections.edge import OutsideHost as OutsideHost
-from environments.sections.hypervisor import API_PORT as API_PORT
-from environments.sections.hypervisor import NODE_NAME as NODE_NAME
-from environments.sections.hypervisor import ApiUrl as ApiUrl
 from environments.sections.hypervisor import Bmc as Bmc
-from environments.sections.hypervisor import ClusterHost as ClusterHost
 from environments.sections.hypervisor import Hypervisor as Hypervisor
-from environments.sections.hypervisor import Template as Template
 from environments.sections.load import Contact as Contact
 from environments.sections.load import Load as Load
 from environments.sections.load import Objective as Objective
 from environments.sections.load import Visit as Visit
-from environments.sections.machines import DiskDirectory as DiskDirectory
 from environments.sections.machines import Machine as Machine
 from environments.sections.machines import Network as Network
 from environments.sections.machines import Ssh as Ssh
 from environments.sections.nightly import Nightly as Nightly
-from environments.sections.page_cache import PageCache as PageCache
+from environments.sections.page_cache import PageCache
 from environments.sections.storage import Ndb as Ndb
 from environments.sections.storage import Nfs as Nfs
-from environments.sections.values import HOST_KEY as HOST_KEY
-from environments.sections.values import Email as Email
-from environments.sections.values import Host as Host
 from environments.sections.values import Name as Name
-from environments.sections.values import Port as Port
 from environments.sections.values import Url as Url
-from environments.sections.wordpress import MYSQL_SCHEMAS as MYSQL_SCHEMAS
 from environments.sections.wordpress import Mail as Mail
 from environments.sections.wordpress import WordPress as WordPress
 

@@ -7,7 +7,12 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from environments.model import Contact, DiskDirectory, Email, Host, HostName, Name, NameOrAddress, Sha256
+from environments.model import Contact, Name
+from environments.sections.cluster import NameOrAddress
+from environments.sections.downloads import Sha256
+from environments.sections.edge import HostName
+from environments.sections.machines import DiskDirectory
+from environments.sections.values import Email, Host
 
 _CLOUDFLARE_ID = "32 characters of 0-9 and a-f, as on the domain's overview page at Cloudflare"
 _VOLUME = "NAMESPACE/WORKLOAD/VOLUME, such as photos/server/library"

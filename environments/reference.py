@@ -1,11 +1,12 @@
 """Writes the pages of both kinds of file, and the JSON schema for editors: `python -m environments.reference`."""
 
 import json
-import re
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
+
+import tomlkit
 
 from environments.load import find_environment
 from environments.model import Environment
@@ -34,7 +35,7 @@ One TOML file describes a target that haproof builds; `haproof init NAME` writes
 
 - **Secrets** are references: `env:NAME` reads an environment variable, `file:PATH` a file.
 - **Check** a file with `haproof plan --env my.toml`. It reports up to eight errors, and what a build would change.
-- **Limits:** UTF-8, at most 1 MiB, tables and lists nested 20 deep, and 50 files in all with `extends`.
+- **Limits:** UTF-8, at most 1 MiB, keys of at most 20 parts, and 50 files in all with `extends`.
 - **Before you edit** the file of a live site, read [edits.md](edits.md).
 - **Editors** with [Taplo](https://taplo.tamasfe.dev), such as VS Code with the extension “Even Better TOML”, complete
   keys and show these descriptions. They find the schema by the file's first line, with a path relative to the file:
@@ -113,10 +114,10 @@ def _render(introduction: str, root: Mapping[str, Any], files: Sequence[Mapping[
             "|---" * len(columns) + "|",
         ]
         for key, field in table["properties"].items():
-            value, default = _kind(field, root["$defs"]), _default(field)
             if inner := _inner(field, root["$defs"]):
                 value, default, example = "table", "", _heading((*paths[0], key, *inner[1]))
             else:
+                value, default = _kind(field, root["$defs"]), _default(field)
                 example = _toml(_example(key, field, paths, files)) if files else ""
             if unit := UNITS.get(key.rpartition("_")[2]) if "_" in key else None:
                 value += f", {unit}"
@@ -204,11 +205,9 @@ def _at(value: Any, path: Keys) -> Iterator[Mapping[str, Any]]:
 
 def _toml(value: Any) -> str:
     if isinstance(value, dict):
-        keys = {key: key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else json.dumps(key) for key in value}
-        return f"{{ {', '.join(f'{keys[key]} = {_toml(inner)}' for key, inner in value.items())} }}"
-    if isinstance(value, list):
-        return f"[{', '.join(map(_toml, value))}]"
-    return json.dumps(value, ensure_ascii=False).removesuffix(".0")
+        (table := tomlkit.inline_table()).update(value)
+        return table.as_string()
+    return tomlkit.item(value).as_string().removesuffix(".0")
 
 
 if __name__ == "__main__":

@@ -11,9 +11,10 @@ from urllib.parse import urlsplit
 from pydantic import Field, HttpUrl, PrivateAttr, field_validator, model_validator
 
 from common.formats import FORMAT
-from environments.model import ApiUrl, Chaos, ClusterHost, Hypervisor, Load, Machine, Name, Nightly, Section, Ssh, Url
+from environments.model import Chaos, Hypervisor, Load, Machine, Name, Nightly, Section, Ssh, Url
 from environments.roles import Role
 from environments.secret import SecretRef
+from environments.sections.hypervisor import ApiUrl, ClusterHost
 
 KEY = "kubeconfig"
 OTHER: Literal["other"] = "other"  # the role of a machine that Kubernetes does not know

@@ -4,7 +4,8 @@ from collections.abc import Mapping, Sequence
 from ipaddress import IPv4Address
 from typing import Protocol
 
-from environments.model import Backup, Chaos, ClusterHost, Machine, Nightly, Ssh
+from environments.model import Backup, Chaos, Machine, Nightly, Ssh
+from environments.sections.hypervisor import ClusterHost
 
 
 class Hosts(Protocol):

@@ -6,11 +6,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any
+from typing import Any, TypeVar
 
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.serialization import load_ssh_private_key
-from pydantic import BaseModel
+from pydantic import BaseModel, ValidationError
 
 from common.redaction import SECRET_LENGTH_MIN
 from environments.model import (
@@ -31,7 +29,7 @@ from environments.secret import SecretMissing, SecretRef
 from environments.target import Target
 
 # The build writes these into [ndbd default]. The management server rejects a file that has a key twice.
-OWN_PARAMETERS = frozenset(
+BUILD_PARAMETERS = frozenset(
     {
         "AutomaticThreadConfig",
         "DataDir",
@@ -44,6 +42,7 @@ OWN_PARAMETERS = frozenset(
     }
 )
 THIS_NETWORK = IPv4Network("0.0.0.0/8")  # RFC 1122: never a destination
+Model = TypeVar("Model", bound=BaseModel)
 
 
 @dataclass(frozen=True)
@@ -53,6 +52,52 @@ class InvalidSetting:
     key: str
     message: str
     lines: tuple[str, ...] = ()
+
+
+def check_consistency(raw: dict[str, Any]) -> list[InvalidSetting]:
+    """Errors across several values, checked over the parts of the file that are valid on their own."""
+    tables = value if isinstance(value := raw.get("networks"), dict) else {}
+    networks = {name: net for name, value in tables.items() if (net := _parsed(Network, value))}
+    rows = raw.get("machines")
+    rows = rows if isinstance(rows, list) else []
+    machines = [(index, machine) for index, value in enumerate(rows) if (machine := _parsed(Machine, value))]
+    hypervisor = _parsed(Hypervisor, raw.get("hypervisor"))
+    kubernetes = _parsed(Kubernetes, raw.get("kubernetes"))
+    metallb = _parsed(MetalLb, raw.get("metallb"))
+    ndb = _parsed(Ndb, raw.get("ndb"))
+    wordpress, edge = _parsed(WordPress, raw.get("wordpress")), _parsed(Edge, raw.get("edge"))
+    backups = _parsed(MachineBackups, raw.get("machine_backups"))
+    errors = list(check_networks(networks, kubernetes))
+    # An invalid network may be the one that an address belongs to.
+    if networks and len(networks) == len(tables):
+        errors += check_addresses(networks, machines)
+        errors += check_virtual_addresses(networks, machines, kubernetes, ndb, metallb)
+        if metallb:
+            errors += check_address_pool(metallb, networks, machines)
+    errors += check_machines(machines, hypervisor.template.vmid if hypervisor else None)
+    valid_machines = [machine for _, machine in machines]
+    # An invalid machine may have the role or the name that would seem to be missing.
+    all_valid = bool(machines) and len(machines) == len(rows)
+    errors += check_references(machines, kubernetes if all_valid else None, metallb, wordpress)
+    if all_valid:
+        errors += check_roles(valid_machines, public="edge" in raw)
+        if ndb:
+            errors += check_replicas(ndb, valid_machines)
+            errors += check_sql_nodes(ndb, valid_machines)
+    if edge:
+        errors += check_edge(edge)
+    if hypervisor:
+        errors += check_hosts(hypervisor, machines, _parsed(Chaos, raw.get("chaos")))
+    if backups and hypervisor:
+        errors += check_machine_backups(backups, hypervisor)
+    return errors
+
+
+def _parsed(model: type[Model], value: Any) -> Model | None:
+    try:
+        return model.model_validate(value)
+    except ValidationError:
+        return None
 
 
 def explain_no_host(address: IPv4Address, networks: Mapping[str, Network]) -> str:
@@ -245,7 +290,7 @@ def check_replicas(ndb: Ndb, machines: Iterable[Machine]) -> Iterator[InvalidSet
         yield InvalidSetting(
             "ndb.replicas", f"{ndb.replicas} does not divide the {count} machines with the role ndb-data"
         )
-    for name in sorted(OWN_PARAMETERS & ndb.parameters.keys()):
+    for name in sorted(BUILD_PARAMETERS & ndb.parameters.keys()):
         yield InvalidSetting(
             "ndb.parameters", f"{name} is set by the build itself; remove it, or use its own key under [ndb]"
         )
@@ -412,6 +457,10 @@ def check_secrets(environment: Target) -> Iterator[InvalidSetting]:
 
 def check_files(environment: Environment) -> Iterator[InvalidSetting]:
     """Secrets, an SSH key and certificate files that cannot be used now."""
+    # Slow to import, and only commands with a target need keys.
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
+    from cryptography.hazmat.primitives.serialization import load_ssh_private_key  # noqa: PLC0415
+
     yield from check_secrets(environment)
     backup_key = environment.backup.private_key if environment.backup else None
     edge, hosts = environment.edge, environment.hypervisor.hosts
@@ -429,17 +478,21 @@ def check_files(environment: Environment) -> Iterator[InvalidSetting]:
         except (TypeError, ValueError, UnsupportedAlgorithm):
             message = f"{path} cannot be used; expected a private key in OpenSSH's own format, without a passphrase"
             yield InvalidSetting(key, f"{message} (ssh-keygen -p converts it)")
-    for key, file in (
+    yield from check_certificates(
         ("hypervisor.ca", environment.hypervisor.ca),
         *((f"hypervisor.hosts.{name}.bmc.ca", host.bmc.ca) for name, host in hosts.items() if host.bmc),
         ("edge.ca", edge.ca if edge else None),
         ("mail.ca", environment.mail.ca if environment.mail else None),
         ("edge.imap.ca", edge.imap.ca if edge and edge.imap else None),
-    ):
-        if file:
-            try:
+    )
+
+
+def check_certificates(*files: tuple[str, str | None]) -> Iterator[InvalidSetting]:
+    """Files of certificates that cannot be used now; each file comes after its key."""
+    for key, file in files:
+        try:
+            if file:
                 ssl.create_default_context(cafile=file)
-            except OSError as error:
-                yield InvalidSetting(
-                    key, f"{file} cannot be used ({error.strerror}); expected a PEM file of certificates"
-                )
+        except (OSError, ValueError) as error:
+            cause = getattr(error, "strerror", error)
+            yield InvalidSetting(key, f"{file} cannot be used ({cause}); expected a PEM file of certificates")

@@ -15,14 +15,15 @@ def main() -> None:
     # Children are started with `python -m`, which would prefer a `chaos.py` in the current folder.
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(TREE), os.environ.get("PYTHONPATH"))))
     os.environ["PYTHONSAFEPATH"] = "1"
+    os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # the search for plugins reads the metadata of every package
     from common.command import COMMAND
     from haproof.commands.main import app
 
-    os.environ[COMMAND] = find_own_command(Path(sys.argv[0]))
+    os.environ[COMMAND] = find_command(Path(sys.argv[0]))
     app(prog_name="haproof")
 
 
-def find_own_command(script: Path) -> str:
+def find_command(script: Path) -> str:
     """What a user types to start `script` again; for a child of the command, what started that."""
     if script.name == "__main__.py":
         return os.environ.get("HAPROOF_COMMAND") or shlex.join([sys.executable, "-m", "haproof"])

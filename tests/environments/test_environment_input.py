@@ -53,7 +53,7 @@ def refuse(text):
 @pytest.mark.parametrize("line", ["KEY = 1", "[KEY]", "[[KEY]]", "a = { KEY = 1 }"])
 def test_key_with_thousands_of_parts_never_reaches_the_parser(line, part, monkeypatch):
     monkeypatch.delattr("tomllib.loads")
-    assert "nested more than 20 deep" in refuse(line.replace("KEY", ".".join([part] * 20000)))
+    assert "a key of more than 20 parts" in refuse(line.replace("KEY", ".".join([part] * 20000)))
 
 
 @pytest.mark.parametrize("quote", ['"', "'", '"' * 3, "'" * 3])

@@ -16,11 +16,11 @@ from cryptography.hazmat.primitives.serialization import (
     load_ssh_private_key,
 )
 
-from environments.load import EnvironmentInvalid, check_consistency, find_environment, load_environment, require_files
+from environments.load import EnvironmentInvalid, find_environment, load_environment, require_files
 from environments.model import Environment
 from environments.roles import Role
 from environments.secret import SecretRef
-from environments.validation import matches_host
+from environments.validation import check_consistency, matches_host
 from lab.daemon import certificates, credentials
 from lab.daemon.supervisor import ensure_ssh_key
 from provisioning.php import extra_configuration

@@ -28,9 +28,9 @@ def test_page_and_schema_are_up_to_date() -> None:
 
 def test_examples_quote_keys_with_dots_and_slashes() -> None:
     page = reference.page()
-    assert '{ "/var/log" = 2 }' in page
-    assert '{ "net.netfilter.nf_conntrack_tcp_timeout_syn_sent" = 3 }' in page
-    assert "{ cluster = " in page
+    assert '{"/var/log" = 2}' in page
+    assert '{"net.netfilter.nf_conntrack_tcp_timeout_syn_sent" = 3}' in page
+    assert "{cluster = " in page
 
 
 def test_every_key_has_a_description() -> None:

@@ -130,9 +130,9 @@ def test_go_durations_are_parsed(text: str, seconds: float) -> None:
     assert parse_duration_s(text) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize("text", ["1m x", "", "systemd"])
+@pytest.mark.parametrize("text", ["1m x", "", "systemd", "0", "-5s", "1d", "1w"])
 def test_invalid_durations_are_rejected(text: str) -> None:
-    with pytest.raises(ValueError, match="not a duration"):
+    with pytest.raises(ValueError, match="Invalid duration"):
         parse_duration_s(text)
 
 
