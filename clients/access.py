@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
@@ -12,9 +13,9 @@ from bs4 import BeautifulSoup
 
 from clients.cloudflare import PERMISSION_DENIED, ServiceToken
 from clients.public import PublicHost, redirects_to_login
-from common.poll import DeadlineExceeded, NotYet, poll
-from environments.model import OtpInbox
+from common.poll import DeadlineExceeded, poll
 from environments.secret import Secret
+from environments.sections.edge import OtpInbox
 
 SESSION_COOKIE = "CF_Authorization"
 PIN = re.compile(r"\b\d{6}\b")
@@ -78,16 +79,13 @@ class InboxClient:
     def pin(self, address: str, before: int, timeout_s: float) -> str | None:
         """Wait for a PIN, ignoring the first `before` e-mails; None if none arrives within `timeout_s`."""
 
-        def find_pin() -> str:
+        def find_pin() -> str | None:
             pins = [match[0] for email in self.to(address)[before:] if (match := PIN.search(email))]
-            if not pins:
-                raise NotYet("no e-mail")
-            return pins[-1]
+            return pins[-1] if pins else None
 
-        try:
+        with suppress(DeadlineExceeded):
             return poll(f"a PIN for {address}", find_pin, timeout_s=timeout_s, interval_s=0.2)
-        except DeadlineExceeded:
-            return None
+        return None
 
 
 def _describe(reply: requests.Response) -> str:

@@ -1,7 +1,6 @@
 """Reads and changes an environment's objects at Cloudflare, with Cloudflare's own library."""
 
 import json
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -13,12 +12,12 @@ from typing import Any, NamedTuple, TypeVar
 
 import cloudflare
 from cloudflare import Cloudflare, DefaultHttpxClient
-from cloudflare.types.zero_trust.tunnels.cloudflared.configuration_update_params import ConfigIngress
 
 from clients.public_name import ADDRESS_TYPES, PUBLISHED_AFTER
+from common import atomic_file
 from common.duration import parse_duration_s
 from common.errors import ActionFailed
-from common.poll import DeadlineExceeded, NotYet, poll
+from common.poll import DeadlineExceeded, NotYet, repeat
 from common.tls import create_tls_context, share_between_threads
 from environments.model import Environment
 from environments.secret import SecretMissing
@@ -69,12 +68,9 @@ class IngressRule(NamedTuple):
     service: str
     path: str = ""
 
-    def as_config(self) -> ConfigIngress:
+    def as_config(self) -> dict[str, str]:
         """The rule in the format of Cloudflare's API, without an empty path."""
-        config = ConfigIngress(hostname=self.host, service=self.service)
-        if self.path:
-            config["path"] = self.path
-        return config
+        return {"hostname": self.host, "service": self.service} | ({"path": self.path} if self.path else {})
 
 
 @dataclass(frozen=True)
@@ -116,8 +112,7 @@ class ServiceToken:
 
     def save(self, path: Path) -> None:
         """Save the token for later runs, readable by this user only."""
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-            json.dump(asdict(self), file)
+        atomic_file.write_bytes(path, json.dumps(asdict(self)).encode(), 0o600, is_shared=True)
 
     @property
     def is_short_lived(self) -> bool:
@@ -219,20 +214,16 @@ class Account:
         """Create an object. Retries only after 429 (too many requests), because then nothing was created."""
         client = self._client.with_options(max_retries=0)
 
-        def attempt() -> tuple[Created]:
-            # In a tuple, because `poll` would repeat a creation that returns None.
+        def attempt() -> Created:
             try:
-                return (create(client),)
+                return create(client)
             except cloudflare.RateLimitError as error:
                 raise NotYet(_describe_error(error)) from error
 
         try:
-            (created,) = poll(
-                "too many requests", attempt, timeout_s=RATE_LIMIT_TIMEOUT_S, interval_s=RATE_LIMIT_PAUSE_S
-            )
+            return repeat("too many requests", attempt, timeout_s=RATE_LIMIT_TIMEOUT_S, interval_s=RATE_LIMIT_PAUSE_S)
         except DeadlineExceeded as error:
             raise ActionFailed(f"Cloudflare has too many requests of this account: {error.last_state}") from error
-        return created
 
     def _set(self, select: Callable[[Cloudflare], Any], id_: str, **fields: Any) -> str:
         """Replace the object with the id `id_`, or create an object if `id_` is empty; returns the id.
@@ -306,10 +297,7 @@ class Account:
 
     def set_ingress(self, tunnel: Tunnel, rules: Sequence[IngressRule]) -> None:
         """Replace the tunnel's rules, and set its timeouts."""
-        config: Any = {
-            "ingress": [rule.as_config() for rule in rules],
-            "origin_request": ORIGIN_TIMEOUTS,
-        }
+        config: Any = {"ingress": [rule.as_config() for rule in rules], "origin_request": ORIGIN_TIMEOUTS}
         with self._convert_errors("set the tunnel's rules", Permission.TUNNEL):
             self._client.zero_trust.tunnels.cloudflared.configurations.update(
                 tunnel.id, account_id=self._id, config=config

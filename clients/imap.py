@@ -1,9 +1,8 @@
 """Reads the PINs of Cloudflare Access from an IMAP mailbox. Folders are opened read-only, so no e-mail is marked."""
 
-import base64
 import email
 import email.policy
-import imaplib
+import logging
 import re
 import ssl
 from collections.abc import Callable, Iterator
@@ -11,9 +10,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.message import EmailMessage
-from email.utils import getaddresses, parseaddr, parsedate_to_datetime
+from email.utils import getaddresses, parseaddr, parsedate_to_datetime, quote
 
 from bs4 import BeautifulSoup
+from imapclient import IMAPClient
+from imapclient.exceptions import LoginError
 
 from clients.access import PIN_LIFE_S
 from common.poll import DeadlineExceeded, poll
@@ -24,6 +25,7 @@ SENDER_DOMAIN = "cloudflare.com"  # Access writes from noreply@notify.cloudflare
 # Six digits on their own after the word “code”: not a part of a host name, a link or an id.
 PIN_AFTER_LABEL = re.compile(r"\bcode\b.*?(?<![\w.#=/-])([0-9]{6})(?![\w@-]|\.\w)", re.IGNORECASE | re.DOTALL)
 TIMEOUT_S = 30
+logging.getLogger("imapclient").setLevel(logging.WARNING)  # its debug log has PINs, and may have the password
 
 
 class MailboxError(Exception):
@@ -56,19 +58,6 @@ def _read_text(message: EmailMessage) -> str:
     return BeautifulSoup(text, "html.parser").get_text(" ") if body.get_content_subtype() == "html" else text
 
 
-def _quote(text: str) -> str:
-    return '"' + re.sub(r'(["\\])', r"\\\1", text) + '"'
-
-
-def encode_folder(name: str) -> str:
-    """A folder's name in IMAP's modified UTF-7 (RFC 3501, section 5.1.3)."""
-
-    def encode(match: re.Match[str]) -> str:
-        return "&" + base64.b64encode(match[0].encode("utf-16-be"), b"+,").decode().rstrip("=") + "-"
-
-    return re.sub(r"[^ -~]+", encode, name.replace("&", "&-"))
-
-
 @dataclass(frozen=True)
 class ImapMailbox:
     """The PINs for logins at `host`. Methods raise MailboxError."""
@@ -86,7 +75,7 @@ class ImapMailbox:
         with self._connect() as server:
             for folder in self.settings.folders:
                 self._open(server, folder)
-                if self._search(server, "TO", _quote(address)):
+                if server.search(["TO", address]):
                     return True
         return False
 
@@ -107,61 +96,56 @@ class ImapMailbox:
 
         return wait
 
-    def _find_pin(self, server: imaplib.IMAP4, first_new: dict[str, int], address: str) -> str | None:
+    def _find_pin(self, server: IMAPClient, first_new: dict[str, int], address: str) -> str | None:
         for folder, first in first_new.items():
             self._open(server, folder)
-            uids = self._search(server, "UID", f"{first}:*", "FROM", _quote(SENDER_DOMAIN))
+            uids = server.search(["UID", f"{first}:*", "FROM", SENDER_DOMAIN])
             # `N:*` includes the last e-mail even if its UID is lower than N.
             for uid in sorted((uid for uid in uids if uid >= first), reverse=True):
-                _, parts = server.uid("FETCH", str(uid), "(BODY.PEEK[])")
-                for part in parts:
-                    if isinstance(part, tuple) and (pin := read_pin(part[1], address, self.host)):
-                        return pin
+                raw = server.fetch([uid], ["BODY.PEEK[]"]).get(uid, {}).get(b"BODY[]")
+                if raw and (pin := read_pin(raw, address, self.host)):
+                    return pin
             first_new[folder] = max([first, *(uid + 1 for uid in uids)])  # no e-mail is fetched twice
         return None
 
-    def _open(self, server: imaplib.IMAP4, folder: str) -> int:
+    def _open(self, server: IMAPClient, folder: str) -> int:
         """Open a folder read-only; returns the lowest UID that a new e-mail can have."""
-        status, _ = server.select(_quote(encode_folder(folder)), readonly=True)
-        if status != "OK":
-            raise MailboxError(f"{self.settings.host} has no folder “{folder}”; correct edge.imap.folders")
-        next_uid = server.response("UIDNEXT")[1][-1]
-        return int(next_uid) if next_uid else max(self._search(server, "ALL"), default=0) + 1
-
-    def _search(self, server: imaplib.IMAP4, *criteria: str) -> list[int]:
-        status, lines = server.uid("SEARCH", *criteria)
-        if status != "OK":
-            raise MailboxError(f"{self.settings.host} refuses to search the mailbox: {lines}")
-        return [int(uid) for line in lines if line for uid in line.split()]
+        try:
+            next_uid = server.select_folder(folder, readonly=True).get(b"UIDNEXT")
+        except IMAPClient.AbortError:
+            raise
+        except IMAPClient.Error:
+            raise MailboxError(f"{self.settings.host} has no folder “{folder}”; correct edge.imap.folders") from None
+        return int(next_uid or max(server.search(), default=0) + 1)
 
     @contextmanager
-    def _connect(self) -> Iterator[imaplib.IMAP4]:
+    def _connect(self) -> Iterator[IMAPClient]:
         settings = self.settings
         where = f"{settings.host}:{settings.port}"
         try:
             context = create_tls_context(settings.ca)
-            with imaplib.IMAP4_SSL(settings.host, settings.port, ssl_context=context, timeout=TIMEOUT_S) as server:
+            with IMAPClient(settings.host, settings.port, ssl_context=context, timeout=TIMEOUT_S) as server:
                 if not self._log_in(server):
                     raise MailboxError(
                         f"{where} refuses the login of {settings.user}; check edge.imap.password "
                         "(many providers require an app password)"
                     )
                 yield server
-        # No exception chaining: a traceback through imaplib would show the password.
+        # No exception chaining: a traceback through the library would show the password.
         except ssl.SSLCertVerificationError as error:
             raise MailboxError(f"{where} is not trusted ({error.verify_message}); check edge.imap.ca") from None
-        except (OSError, imaplib.IMAP4.error) as error:
+        except (OSError, IMAPClient.Error) as error:
             raise MailboxError(f"cannot read {where} by IMAP over TLS ({error}); check edge.imap") from None
 
-    def _log_in(self, server: imaplib.IMAP4) -> bool:
+    def _log_in(self, server: IMAPClient) -> bool:
         user, password = self.settings.user, self.settings.password.reveal()
         try:
             if re.fullmatch(r"[ -~]+", user + password):
-                server.login(_quote(user), password)
+                server.login(f'"{quote(user)}"', password)  # the library quotes only the password
             else:  # LOGIN takes only ASCII
-                server.authenticate("PLAIN", lambda _: f"\0{user}\0{password}".encode())
-        except imaplib.IMAP4.abort:
-            raise
-        except imaplib.IMAP4.error:
+                server.plain_login(user, password)
+        except LoginError as error:
+            if isinstance(error.__context__, IMAPClient.AbortError):  # the connection broke off
+                raise
             return False
         return True

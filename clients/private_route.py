@@ -18,24 +18,10 @@ from requests.adapters import HTTPAdapter
 from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 
+from common.scripts import read_script
+
 CONNECT_TIMEOUT_S = 15
-# Runs on a worker: connects to a replica there, prints one line break, and then passes bytes until a side closes.
-# A replica that lacks its files or its database connects a second late, so a replica on another worker is preferred.
-RELAY = """
-for pod in $(crictl pods -q --state ready {labels}); do
-  address=$(crictl inspectp -o go-template --template '{{{{.status.network.ip}}}}' "$pod")
-  curl -sf --noproxy '*' --max-time 3 -o /dev/null -H 'Host: {host}' "http://$address/wp-login.php" || sleep 1
-  exec 3<>"/dev/tcp/$address/80" || continue
-  echo
-  exec 4<&0
-  cat <&4 >&3 &
-  cat <&3 &
-  wait -n
-  kill $(jobs -p)
-  exit
-done
-echo 'no replica accepts connections' >&2
-"""
+RELAY = "set -- {host} {labels}\n" + read_script(__file__, "relay.sh").replace("{", "{{").replace("}", "}}")
 
 
 class NoRoute(requests.ConnectionError):

@@ -1,41 +1,22 @@
-"""A client of the Proxmox VE API that retries requests and waits for tasks."""
+"""The operations of Proxmox VE's API: guests, their power, and tasks."""
 
 import copy
 import logging
 import re
-import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self, TypeVar
-from urllib.parse import urlsplit
 
-import requests
-from proxmoxer import AuthenticationError, ProxmoxAPI, ResourceException
-from pydantic import HttpUrl
-from urllib3.connection import HTTPConnection
-from urllib3.exceptions import NewConnectionError
-
-from common.background import raise_if_interrupted
-from common.errors import ActionFailed
+from clients.proxmox_transport import LOCKED, PARSE_ERRORS, HypervisorError, RetryPolicy, TokenRejected, Transport
 from common.poll import DeadlineExceeded, NotYet, poll
-from common.tls_adapter import OwnCaAdapter
-from environments.model import Hypervisor as Description
 from environments.model import Machine
 from environments.target import Target
+
+__all__ = ["PARSE_ERRORS", "HypervisorError", "RetryPolicy", "TokenRejected"]  # callers need only this module
 
 LOG = logging.getLogger(__name__)
 TASK_TIMEOUT_S = 600
 STOP_TIMEOUT_S = 180  # systemd gives a unit 90 s to stop, and Pods are units of the node
-# Errors about a lock, but no other timeout: "VM quit/powerdown failed - got timeout" must not be retried.
-# A task that got its lock in the end prints OK after that line.
-LOCKED = re.compile(
-    r"can't lock file|is locked|got lock request timeout|trying to acquire (cfs )?lock(?!.*\bOK\b)", re.IGNORECASE
-)
-# Status codes of a proxy when the API is down, and of Proxmox VE when a node is (595 to 597 come from AnyEvent::HTTP).
-# Proxmox VE's own 500 mostly means a rejected request, which a retry does not change.
-NOT_REACHED = (503, 595)
-CUT_OFF = (502, 504, 596, 597)
-IDEMPOTENT = ("get", "put")
 # Part of the UPID of a task that changes a VM's power. Other tasks, such as a backup, may run for hours.
 POWER_TASK = re.compile(r":qm(start|stop|shutdown|reboot|reset|pause|suspend|resume):")
 # Tasks that create VMs. A clone task has the id of the source VM.
@@ -47,48 +28,7 @@ GUEST_PATH, TASK_PATH = re.compile(r"(?:qemu|lxc)/(\d+)"), re.compile(r"tasks/UP
 # A host's answer about a guest that is not on that host.
 NOT_HERE = re.compile(r"Configuration file '[^']*' does not exist|unable to find configuration file")
 OFFLINE = "offline"  # the status of a host, and of its guests
-CONNECT_TIMEOUT_S = 2  # if there is another address to try
-# A host without power closes no connection. With these options, a request to such a host fails after 8 s.
-TCP_KEEPALIVE = {"TCP_KEEPIDLE": 2, "TCP_KEEPINTVL": 2, "TCP_USER_TIMEOUT": 8000}
-# The address that responded last, by the addresses of a cluster: each new client would wait for a dead host again.
-_RESPONDING: dict[tuple[HttpUrl, ...], HttpUrl] = {}
-# Exceptions from parsing an unexpected response.
-PARSE_ERRORS = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, RecursionError)
 Parsed = TypeVar("Parsed")
-
-
-@dataclass(frozen=True)
-class RetryPolicy:
-    """Timeouts for requests to an API, in seconds.
-
-    `response_timeout_s`: for one response; proxmoxer's default of 5 is too short for a busy host. `retry_timeout_s`:
-    for retries while the API is down or a lock is taken; parallel clones wait for the storage's lock (see
-    ionos-cloud/cluster-api-provider-proxmox#389 and bpg/terraform-provider-proxmox#995). `pause_s`: between retries.
-    """
-
-    response_timeout_s: float = 60
-    retry_timeout_s: float = 300
-    pause_s: float = 2
-
-
-class HypervisorError(ActionFailed):
-    """A request or a task failed; the message says where, why, and what to do."""
-
-
-class TokenRejected(HypervisorError):
-    """The API responds, and does not accept the token."""
-
-
-class _TransientError(Exception):
-    """An error that may be temporary; `no_effect`: the request certainly changed nothing."""
-
-    def __init__(self, cause: str, *, no_effect: bool) -> None:
-        self.no_effect = no_effect
-        super().__init__(cause)
-
-
-class _NoResponseError(_TransientError):
-    """An address of the API does not respond."""
 
 
 @dataclass(frozen=True)
@@ -114,47 +54,14 @@ class Vm:
     host: str = ""
 
 
-class _Adapter(OwnCaAdapter):
-    """Verifies certificates without the stricter rules of Python 3.13, which reject every CA of Proxmox VE.
+class ProxmoxClient(Transport):
+    """The operations of a Proxmox VE node or cluster. Every method raises HypervisorError.
 
-    CAs from before March 2026 have no key usage, and `pvecm updatecerts` keeps these CAs (pve-cluster, b9b8383).
+    A request about a guest goes to the guest's current host.
     """
 
-    def __init__(self, *, keepalive: bool = False) -> None:
-        self._socket_options = [*HTTPConnection.default_socket_options]
-        if keepalive:
-            known = {getattr(socket, name): value for name, value in TCP_KEEPALIVE.items() if hasattr(socket, name)}
-            self._socket_options += [(socket.IPPROTO_TCP, option, value) for option, value in known.items()]
-            self._socket_options.append((socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1))
-        super().__init__()
-
-    def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
-        super().init_poolmanager(*arguments, socket_options=self._socket_options, **options)
-
-
-class ProxmoxClient:
-    """A connection to a Proxmox VE node or cluster. Every method raises HypervisorError.
-
-    Transient errors are retried for a while, unless the request may have taken effect and is not idempotent. If an
-    address of a cluster does not respond, the next address is used. A request about a guest goes to the guest's
-    current host. The client uses an API token, which unlike a ticket does not expire.
-    """
-
-    def __init__(
-        self, description: Description, retry_policy: RetryPolicy | None = None, *, read_only: bool = False
-    ) -> None:
-        self.description = description
-        self.read_only = read_only
-        self.retry_policy = retry_policy or RetryPolicy()
-        self._apis = {url: self._connect(url) for url in description.api_urls}
-        self._host = ""  # see `on`
-        self._guest_hosts: dict[int, str] = {}
-        self._has_responded = False  # before the first response, the address is probably wrong: no retries
-
-    @property
-    def api_url(self) -> HttpUrl:
-        """The address that requests go to."""
-        return _RESPONDING.get(self.description.api_urls, self.description.api_url)
+    _host = ""  # see `on`
+    _guest_hosts: Mapping[int, str] = {}  # each listing replaces the whole mapping
 
     def on(self, host: str) -> Self:
         """A client whose requests go to `host`, except requests about a guest or a task."""
@@ -197,153 +104,6 @@ class ProxmoxClient:
         self._list_guests()
         return self._guest_hosts.get(vmid, asked) != asked
 
-    def _call(self, base: Callable[[], str], method: str, path: str, parameters: dict[str, Any]) -> Any:
-        """A request to `path` below `base`, which is called for each attempt."""
-        what = f"{method.upper()} {path} on {self.api_url}"
-        if method != "get":
-            if self.read_only:
-                raise HypervisorError(f"{what} was not sent: with --no-build, changes to machines need --chaos NAME")
-            LOG.info("%s %s", method.upper(), path)
-        logged: set[str] = set()
-
-        def attempt() -> tuple[Any]:
-            if method != "get":
-                raise_if_interrupted()
-            # In a tuple, because `poll` would repeat a request that returns None.
-            try:
-                return (self._send(base(), method, path, parameters),)
-            except _TransientError as error:
-                if not (error.no_effect or method in IDEMPOTENT):
-                    raise HypervisorError(
-                        f"{what}: {error}; not retried, because it may have taken effect. Run the same command again "
-                        "to continue"
-                    ) from error
-                if self.retry_policy.retry_timeout_s and str(error) not in logged:
-                    LOG.warning("%s: %s; retrying for %g s", what, error, self.retry_policy.retry_timeout_s)
-                logged.add(str(error))
-                raise NotYet(str(error)) from error
-
-        try:
-            (answer,) = poll(
-                what, attempt, timeout_s=self.retry_policy.retry_timeout_s, interval_s=self.retry_policy.pause_s
-            )
-        except DeadlineExceeded as error:
-            raise HypervisorError(
-                f"{what}: {error.last_state}, for {self.retry_policy.retry_timeout_s:g} s; check the host's load, "
-                "its tasks, and the services pveproxy and pvedaemon"
-            ) from error
-        return answer
-
-    def _send(self, base: str, method: str, path: str, parameters: dict[str, Any]) -> Any:
-        """One attempt at each address, until an address responds; raises HypervisorError and _TransientError."""
-        urls = self.description.api_urls
-        untried = len(urls)
-        while True:
-            url, untried = self.api_url, untried - 1
-            try:
-                return self._once(self._apis[url](base), method, path, parameters)
-            except _NoResponseError as error:
-                _RESPONDING[urls] = urls[(urls.index(url) + 1) % len(urls)]
-                if untried and (error.no_effect or method in IDEMPOTENT):
-                    continue
-                if self._has_responded or not isinstance(error.__cause__, requests.exceptions.ConnectionError):
-                    raise
-                where, cause = ", ".join(map(str, urls)), type(error.__cause__).__name__
-                raise HypervisorError(
-                    f"{where} does not answer ({cause}); check hypervisor.api_url, and that it is up"
-                ) from error
-
-    def _connect(self, url: HttpUrl) -> ProxmoxAPI:
-        address, (user, _, token_name) = urlsplit(str(url)), self.description.token_id.partition("!")
-        timeout_s, has_others = self.retry_policy.response_timeout_s, len(self.description.api_urls) > 1
-        api = ProxmoxAPI(
-            address.hostname,
-            port=address.port or 443,
-            user=user,
-            token_name=token_name,
-            token_value=self.description.token.reveal(),
-            verify_ssl=self.description.ca or True,
-            timeout=(min(CONNECT_TIMEOUT_S, timeout_s), timeout_s) if has_others else timeout_s,
-        )
-        api._store["session"].mount("https://", _Adapter(keepalive=has_others))  # proxmoxer has no adapter option
-        return api
-
-    def _get(self, path: str, /, **parameters: Any) -> Any:
-        """Read `path` below the root of the API."""
-        return self._call(lambda: "", "get", path, parameters)
-
-    def _once(self, base: Any, method: str, path: str, parameters: dict[str, Any]) -> Any:
-        """One attempt; raises HypervisorError, and _TransientError for errors that may be temporary."""
-        where = self.api_url
-        try:
-            answer = getattr(base(path), method)(**parameters)
-        except requests.exceptions.RequestException as error:
-            if "certificate is not valid for" in str(error):
-                raise HypervisorError(
-                    f"{where} has a certificate for other names; set hypervisor.api_url to one of them (on Proxmox VE: "
-                    "openssl x509 -noout -ext subjectAltName -in /etc/pve/local/pve-ssl.pem)"
-                ) from error
-            if "CERTIFICATE_VERIFY_FAILED" in str(error):
-                raise HypervisorError(
-                    f"{where} has a certificate that is not signed by {self.description.ca or 'a CA of this system'}; "
-                    "set hypervisor.ca to the CA that signed it (Proxmox VE's own: /etc/pve/pve-root-ca.pem), or leave "
-                    "it out for a public CA"
-                ) from error
-            if "X509" in str(error):
-                raise self._unusable_ca(error) from error
-            cause = f"the API does not answer ({type(error).__name__})"
-            raise _NoResponseError(cause, no_effect=_never_sent(error)) from error
-        except OSError as error:
-            raise self._unusable_ca(error) from error
-        except AuthenticationError as error:
-            raise HypervisorError(f"{where} rejects {self.description.token_id}: {error}") from error
-        except ResourceException as error:
-            self._has_responded = True
-            raise self._convert_response_error(error, method, path) from error
-        except PARSE_ERRORS as error:
-            raise self._unexpected_response(f"{method.upper()} {path}") from error
-        self._has_responded = True
-        # proxmoxer returns this for a body that is not JSON
-        if isinstance(answer, dict) and isinstance(answer.get("errors"), bytes):
-            raise self._unexpected_response(f"{method.upper()} {path}")
-        return answer
-
-    def _convert_response_error(self, error: ResourceException, method: str, path: str) -> Exception:
-        where = self.api_url
-        if error.status_code == 401:
-            return TokenRejected(
-                f"{where} rejects the token {self.description.token_id} (401); check hypervisor.token_id, and the "
-                f"secret in {self.description.token}"
-            )
-        reason = f"{error.status_code} {error.status_message}: {error.content}".strip().replace("\n", " ")
-        reason += f" {error.errors}" if error.errors else ""
-        if error.status_code in (*NOT_REACHED, *CUT_OFF):
-            return _TransientError(reason, no_effect=error.status_code in NOT_REACHED)
-        if LOCKED.search(reason):
-            return _TransientError(reason, no_effect=True)
-        if "hostname lookup" in reason:  # Proxmox VE's answer for a node that does not exist
-            reason += "; check hypervisor.node"
-        return HypervisorError(f"{method.upper()} {path} on {where}: {reason}")
-
-    def _unusable_ca(self, error: OSError) -> HypervisorError:
-        return HypervisorError(
-            f"hypervisor.ca ({self.description.ca}) is not a usable CA certificate ({error}); correct it in the "
-            "environment file"
-        )
-
-    def _unexpected_response(self, call: str) -> HypervisorError:
-        return HypervisorError(
-            f"{self.api_url} returned something that Proxmox VE does not ({call}); check "
-            "hypervisor.api_url, and any proxy in between"
-        )
-
-    def _read(self, call: str, answer: Any, parse: Callable[[Any], Parsed]) -> Parsed:
-        """Parse a response; if that fails, raises HypervisorError, whose message names the response by `call`."""
-        try:
-            return parse(answer)
-        except PARSE_ERRORS as error:
-            raise self._unexpected_response(call) from error
-
     def task(self, method: str, path: str, timeout_s: float = TASK_TIMEOUT_S, **parameters: Any) -> str:
         """Make a request that starts a task, and wait for the task; returns its UPID.
 
@@ -370,8 +130,9 @@ class ProxmoxClient:
             raise self._unexpected_response("the id of a task")
 
         def ended() -> str:
-            status = self.call("get", f"tasks/{upid}/status")
-            state = self._read("the state of a task", status, lambda row: str(row["status"]))
+            with self._parsing("the state of a task"):
+                status = self.call("get", f"tasks/{upid}/status")
+                state = str(status["status"])
             if state != "stopped":
                 raise NotYet(state)
             return str(status.get("exitstatus"))
@@ -380,32 +141,31 @@ class ProxmoxClient:
         status = _await(f"task {upid}", ended, timeout_s, 0.2, hint)
         if not DONE.fullmatch(status):
             log = self.call("get", f"tasks/{upid}/log", limit=0)  # 0: all lines
-            lines = self._read(
-                "a task's log", log, lambda rows: "; ".join(str(line.get("t", "")) for line in rows[-5:])
-            )
+            with self._parsing("a task's log"):
+                lines = "; ".join(str(line.get("t", "")) for line in log[-5:])
             raise HypervisorError(f"task {upid} failed: {status} ({lines})")
         if status != "OK":
             LOG.warning("task %s ended with %s", upid, status)
 
     def version(self) -> str:
         """The release of Proxmox VE, such as `9.1.3`."""
-        answer = self._get("version")
-        return self._read("its version", answer, lambda row: str(row["version"]))
+        with self._parsing("its version"):
+            return str(self._get("version")["version"])
 
     def nodes(self) -> list[str]:
         """The names of the Proxmox cluster's nodes that are not offline."""
-        rows = self._get("nodes")
-        return self._read(
-            "its nodes", rows, lambda rows: sorted(str(row["node"]) for row in rows if row.get("status") != OFFLINE)
-        )
+        with self._parsing("its nodes"):
+            return sorted(str(row["node"]) for row in self._get("nodes") if row.get("status") != OFFLINE)
 
     def count_nodes(self) -> int:
         """The number of nodes in the Proxmox cluster, including offline nodes."""
-        return self._read("its nodes", self._get("nodes"), len)
+        with self._parsing("its nodes"):
+            return len(self._get("nodes"))
 
     def time_s(self) -> int:
         """The node's clock, in seconds since 1970."""
-        return self._read("its time", self.call("get", "time"), lambda row: int(row["time"]))
+        with self._parsing("its time"):
+            return int(self.call("get", "time")["time"])
 
     def vms(self) -> dict[int, Vm]:
         """All virtual machines and containers of the Proxmox cluster, by id.
@@ -435,16 +195,14 @@ class ProxmoxClient:
 
     def _list_guests(self) -> list[tuple[str, Vm]]:
         """All guests with their type, `qemu` or `lxc`, from the cluster's list; caches the host of each guest."""
-        rows = self._get("cluster/resources", type="vm")
-        guests = self._read(
-            "the cluster's machines", rows, lambda rows: [(str(row["type"]), _vm(row, row["node"])) for row in rows]
-        )
+        with self._parsing("the cluster's machines"):
+            guests = [(str(row["type"]), _vm(row, row["node"])) for row in self._get("cluster/resources", type="vm")]
         self._guest_hosts = {vm.vmid: vm.host for _, vm in guests}
         return guests
 
     def _list_vms_on(self, host: str) -> list[Vm]:
-        rows = self.on(host).call("get", "qemu", full=1)
-        return self._read("the node's machines", rows, lambda rows: [_vm(row, host, on_node=True) for row in rows])
+        with self._parsing("the node's machines"):
+            return [_vm(row, host, on_node=True) for row in self.on(host).call("get", "qemu", full=1)]
 
     def _ask_running_hosts(self, hosts: set[str]) -> dict[str, list[Vm]]:
         """The VMs of the hosts that respond. The cluster needs some seconds to notice that a host has lost power."""
@@ -479,34 +237,30 @@ class ProxmoxClient:
 
     def permissions(self, path: str) -> frozenset[str]:
         """The token's privileges at `path`."""
-        answer = self._get("access/permissions", path=path)
-        return self._read("its permissions", answer, lambda paths: frozenset(paths.get(path) or ()))
+        with self._parsing("its permissions"):
+            return frozenset(self._get("access/permissions", path=path).get(path) or ())
 
     def config(self, vmid: int) -> dict[str, Any]:
         """The configuration of `vmid`, as returned by the API."""
-        answer = self.call("get", f"qemu/{vmid}/config")
-        return self._read(f"the configuration of {vmid}", answer, lambda row: {**row})
+        with self._parsing(f"the configuration of {vmid}"):
+            return {**self.call("get", f"qemu/{vmid}/config")}
 
     def power(self, vmid: int) -> str:
         """`running`, `stopped` or `paused`."""
-        return self._read(f"the state of {vmid}", self.call("get", f"qemu/{vmid}/status/current"), _state)
+        with self._parsing(f"the state of {vmid}"):
+            return _state(self.call("get", f"qemu/{vmid}/status/current"))
 
     def read_last_start_s(self, vmid: int) -> int:
         """When `vmid` was last started, by the tasks that the token may see; 0 if no start task is listed."""
-
-        def find_last(rows: Any) -> int:
-            starts = [row for row in rows if row["type"] == "qmstart" and DONE.fullmatch(row.get("status", ""))]
-            return max((int(row["starttime"]) for row in starts), default=0)
-
-        return self._read("the list of tasks", self.call("get", "tasks", vmid=vmid), find_last)
+        with self._parsing("the list of tasks"):
+            starts = [row for row in self.call("get", "tasks", vmid=vmid) if row["type"] == "qmstart"]
+            return max((int(row["starttime"]) for row in starts if DONE.fullmatch(row.get("status", ""))), default=0)
 
     def is_backing_up(self, host: str) -> bool:
         """Whether a backup runs on `host`, by the tasks that the token may see."""
-
-        def has_backup(rows: Any) -> bool:
+        with self._parsing("the list of tasks"):
+            rows = self.on(host).call("get", "tasks", source="active")
             return any(row["type"] == "vzdump" and "endtime" not in row for row in rows)
-
-        return self._read("the list of tasks", self.on(host).call("get", "tasks", source="active"), has_backup)
 
     def wait_for_power_tasks(self, vmid: int) -> None:
         """Wait for all running tasks that change the power of `vmid`, including tasks of other clients."""
@@ -519,9 +273,8 @@ class ProxmoxClient:
     def _wait_for_tasks(self, vmid: int, kinds: re.Pattern[str]) -> None:
         def finished() -> bool:
             rows = self.call("get", "tasks", vmid=vmid, source="active")
-            upids = self._read(
-                "the list of tasks", rows, lambda rows: [str(row["upid"]) for row in rows if "endtime" not in row]
-            )
+            with self._parsing("the list of tasks"):
+                upids = [str(row["upid"]) for row in rows if "endtime" not in row]
             if running := [upid for upid in upids if kinds.search(upid)]:
                 raise NotYet(", ".join(running))
             return True
@@ -587,8 +340,8 @@ class ProxmoxClient:
 
         def rests() -> bool:
             status = self.call("get", f"qemu/{vmid}/status/current")
-            states = self._read("a state", status, lambda row: (row.get("lock"), row.get("ha", {}).get("state")))
-            return "migrate" not in states
+            with self._parsing("a state"):
+                return "migrate" not in (status.get("lock"), status.get("ha", {}).get("state"))
 
         _await(f"the migration of VM {vmid}", rests, timeout_s, 1, f"; see the task list of {self.api_url}")
 
@@ -625,14 +378,6 @@ def _vm(row: dict[str, Any], host: str, *, on_node: bool = False) -> Vm:
         lock=str(row.get("lock", "")),
         host=str(host),
     )
-
-
-def _never_sent(error: requests.exceptions.RequestException) -> bool:
-    """Whether there was no connection, so that the request had no effect."""
-    if isinstance(error, requests.exceptions.ConnectTimeout):
-        return True
-    cause = error.args[0] if error.args else None
-    return isinstance(getattr(cause, "reason", None), NewConnectionError)
 
 
 def select_own_vms(environment: Target, vms: dict[int, Vm]) -> dict[int, Vm]:

@@ -8,6 +8,6 @@ NAME = "haproof"
 
 def spell(text: str) -> str:
     """A command, or several joined by `&&`, with `haproof` as the user has started it. Other programs stay."""
-    own = os.environ.get(COMMAND) or NAME
+    typed = os.environ.get(COMMAND) or NAME
     commands = (command.partition(" ") for command in text.split(" && "))
-    return " && ".join(f"{own if program == NAME else program}{space}{rest}" for program, space, rest in commands)
+    return " && ".join(f"{typed if program == NAME else program}{space}{rest}" for program, space, rest in commands)

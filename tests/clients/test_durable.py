@@ -56,7 +56,7 @@ def test_changes_of_a_long_command_are_on_disk_before_it_ends(machine_disk, tmp_
 
 def test_command_fails_if_its_changes_cannot_be_synced(monkeypatch):
     monkeypatch.setattr(durable, "SYNC", "false")
-    assert run_script(durable.make_durable("true")).returncode == durable.EX_IOERR
+    assert run_script(durable.make_durable("true")).returncode == os.EX_IOERR
 
 
 def test_only_the_commands_that_apply_an_action_sync(environment, tmp_path, monkeypatch):

@@ -165,7 +165,7 @@ def test_rejected_token_is_reported_immediately(connect_scripted: ConnectScripte
 
 @pytest.mark.parametrize(("address", "port"), [("pve", 8006), ("pve:443", 443), ("[fd00::1]", 8006)])
 def test_client_connects_to_port_of_api_url(connect: Connect, address: str, port: int) -> None:
-    with mock.patch("clients.proxmox.ProxmoxAPI") as api:
+    with mock.patch("clients.proxmox_transport.ProxmoxAPI") as api:
         connect(address)
     assert api.call_args.kwargs["port"] == port
 

@@ -10,7 +10,7 @@ from email.utils import formatdate
 
 import pytest
 
-from clients.imap import ImapMailbox, MailboxError, encode_folder, read_pin
+from clients.imap import ImapMailbox, MailboxError, read_pin
 from clients.pins import TypedPins
 from common.verdict import NotTested
 from environments.secret import SecretRef
@@ -70,10 +70,6 @@ def test_other_e_mails_have_no_pin(name):
 @pytest.mark.parametrize("raw", [b"", b"\xff\x00", compose().replace(b"utf-8", b"unknown")])
 def test_malformed_e_mails_have_no_pin(raw):
     assert read_pin(raw, ADMIN, HOST) is None
-
-
-def test_folder_names_are_encoded_as_in_rfc_3501():
-    assert encode_folder("~peter/mail/台北/日本語 & more") == "~peter/mail/&U,BTFw-/&ZeVnLIqe- &- more"
 
 
 @pytest.fixture(scope="module")
