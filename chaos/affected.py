@@ -2,17 +2,17 @@
 
 import re
 import shlex
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
 from chaos.drills import DRILLS
 from chaos.planning import forecast_gaps
 from common.command import spell
+from common.text import fill
 from environments.model import Environment
 from environments.permission import explain_denial
 from environments.roles import Role
 
-RUNS, WIDTH = 3, 80
+RUNS = 3
 NODES = ("worker-power", "announcer-power")
 KUBERNETES = (*NODES, "other-master-power")
 DATABASE, FILES, TUNNEL = ("data-node-power", "sql-power"), ("file-server-power",), ("connector-power",)
@@ -72,10 +72,10 @@ def _select(environment: Environment, action: str, line: str) -> Sequence[str]:
 
 def describe_affected_drills(environment: Environment, env: str, names: Sequence[str]) -> Iterator[str]:
     """Lines with the command that runs these drills, and the one that compares their results."""
-    yield textwrap.fill(f"These changes can affect the drills {', '.join(names)}.", WIDTH, break_on_hyphens=False)
+    yield fill(f"These changes can affect the drills {', '.join(names)}.")
     gaps = forecast_gaps(environment, [DRILLS[name] for name in names])
     if denial := explain_denial(environment, environment.name):
-        yield textwrap.fill(f"They cannot run yet: {denial}", WIDTH)
+        yield fill(f"They cannot run yet: {denial}")
     yield from dict.fromkeys(f"{gap.drill} needs in [chaos]: {gap.line}" for gap in gaps if gap.line)
     words = ["haproof", "chaos", "run", *names, f"--runs={RUNS}", f"--env={env}", f"--chaos={environment.name}"]
     yield "Run them before the build, with the file as it was before the edit:"

@@ -29,6 +29,7 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Cni, Environment, Manifest
 from environments.roles import Role
 from provisioning.nodes.texts import digest
+from provisioning.target.releases import parse_version
 
 READY_TIMEOUT_S = 600
 WORKER_LABEL = "node-role.kubernetes.io/worker"
@@ -51,22 +52,14 @@ def download_manifest(manifest: Manifest, state: State | None = None) -> list[di
 
     `state` keeps the file, so that it is downloaded only once: GitHub limits anonymous downloads.
     """
-    content = _read_saved_manifest(manifest, state) if state else None
-    if content is None:
+    file = state.manifests / manifest.sha256 if state else None
+    content = file.read_bytes() if file and file.exists() else b""
+    if hashlib.sha256(content).hexdigest() != manifest.sha256:  # the file is missing or damaged
         content = _download_pinned(manifest)
-        if state:
-            state.manifests.mkdir(exist_ok=True)
-            (state.manifests / manifest.sha256).write_bytes(content)
+        if file:
+            file.parent.mkdir(exist_ok=True)
+            file.write_bytes(content)
     return [without_ca_bundles(document) for document in yaml.safe_load_all(content) if document]
-
-
-def _read_saved_manifest(manifest: Manifest, state: State) -> bytes | None:
-    """None if the file is missing or damaged."""
-    try:
-        content = (state.manifests / manifest.sha256).read_bytes()
-    except FileNotFoundError:
-        return None
-    return content if hashlib.sha256(content).hexdigest() == manifest.sha256 else None
 
 
 def _download_pinned(manifest: Manifest) -> bytes:
@@ -100,7 +93,7 @@ def without_ca_bundles(value: Any) -> Any:
 
 def name_flannel_image(cni: Cni) -> str:
     """The image in the manifest of this version of flannel, with its registry."""
-    has_moved = tuple(map(int, re.findall(r"\d+", cni.version))) >= FLANNEL_MOVED
+    has_moved = parse_version(cni.version) >= FLANNEL_MOVED
     return f"{'ghcr.io/flannel-io' if has_moved else 'docker.io/flannel'}/flannel:v{cni.version}"
 
 
@@ -177,7 +170,7 @@ class ManifestApplied:
 
 
 def retry_until_done(
-    what: str, work: Callable[[], None], timeout_s: float = 180, *, hint: str = "", machine: str = "", command: str = ""
+    what: str, work: Callable[[], Any], timeout_s: float = 180, *, hint: str = "", machine: str = "", command: str = ""
 ) -> None:
     """Retry `work` while it raises NotYet or the API does not respond.
 

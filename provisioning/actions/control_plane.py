@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from common.scripts import read_script
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.actions.addons import retry_until_done
@@ -24,42 +25,7 @@ READ_SETTINGS = rf"""
     sed -n 's|^ *server: https://\(.*\):6443|endpoint \1|p' /etc/kubernetes/admin.conf 2>/dev/null
     sed -n 's|^ *- --|flag |p' {MANIFEST} 2>/dev/null || true
 """
-# Renews the API server's certificate if it does not name the endpoint, and waits until the server uses it. Standard
-# input has kubeadm's configuration. kubeadm writes the new key and certificate to a temporary folder first, so that an
-# interruption leaves a pair that fits. The API server reloads them by itself. A restart would be dangerous: if nodes
-# cannot reach the API for 40 s, they count as failed, and so do all replicas of the site.
-# `_renew_certificate` formats this text a second time, hence the four braces.
-RENEW = f"""
-    set -e
-    names_endpoint() {{{{ openssl x509 -noout -checkip {{endpoint}} | grep -q 'does match'; }}}}
-    if ! names_endpoint < {PKI}/apiserver.crt; then
-        umask 077
-        new=$(mktemp -d)
-        trap 'rm -rf $new' EXIT
-        cp {PKI}/ca.crt {PKI}/ca.key $new
-        sed "s|^certificatesDir: .*|certificatesDir: $new|" > $new/config
-        kubeadm init phase certs apiserver --config $new/config
-        chmod 644 $new/apiserver.crt
-        mv $new/apiserver.key $new/apiserver.crt {PKI}
-    fi
-    until openssl s_client -connect {{address}}:6443 < /dev/null 2> /dev/null | names_endpoint; do sleep 1; done
-"""
-# kubelet replaces the controller manager when its manifest changes, up to 20 s later. The script waits for that,
-# because a drill that follows the build takes its limits from the flags of the Pod.
-CONFIGURE = """
-    set -e
-    read_pod() {
-        kubectl --kubeconfig /etc/kubernetes/admin.conf --namespace kube-system --request-timeout 5s get pod \\
-            "kube-controller-manager-$(hostname -s)" --output 'jsonpath={.metadata.uid}' < /dev/null || true
-    }
-    former=$(read_pod)
-    kubeadm init phase control-plane controller-manager --config /dev/stdin
-    for _ in $(seq 90); do
-        case $(read_pod) in '' | "$former") sleep 1 ;; *) exit 0 ;; esac
-    done
-    echo "kubelet has not replaced the controller manager after its manifest changed" >&2
-    exit 1
-"""
+CONFIGURE = read_script(__file__, "configure-controller-manager.sh")
 # Stores kubeadm's configuration in the cluster, where nodes that join read it.
 RECORD = "kubeadm init phase upload-config kubeadm --config /dev/stdin"
 # Replaces the endpoint in a node's kubeconfigs and restarts kubelet. Files without the old endpoint are not written: if
@@ -81,13 +47,13 @@ class NodeSettings:
     flags: frozenset[str]
 
 
-def parse_settings(output: str, own_address: str = "") -> NodeSettings:
+def parse_settings(output: str, node_address: str = "") -> NodeSettings:
     """Parse what `READ_SETTINGS` prints.
 
-    The node's `own_address` is no endpoint: later versions of kubeadm give it to the kubelet of a control-plane node.
+    The node's `node_address` is no endpoint: later versions of kubeadm give it to the kubelet of a control-plane node.
     """
     rows = [line.strip().partition(" ") for line in output.splitlines()]
-    endpoint = next((value for key, _, value in rows if key == "endpoint" and value != own_address), "")
+    endpoint = next((value for key, _, value in rows if key == "endpoint" and value != node_address), "")
     return NodeSettings(endpoint, frozenset(value for key, _, value in rows if key == "flag"))
 
 
@@ -190,7 +156,8 @@ class ControlPlaneConfigured:
 
     def _renew_certificate(self, machine: Machine) -> None:
         """Let the API server's certificate name the endpoint, and wait until the server uses it."""
-        script = RENEW.format(endpoint=self._endpoint, address=self.kubeadm.environment.address(machine))
+        address = self.kubeadm.environment.address(machine)
+        script = read_script(__file__, "renew-certificate.sh", PKI, self._endpoint, address)
         self.kubeadm.shell.check(machine, script, stdin=as_yaml(self._documents(machine, certificatesDir=PKI)))
 
     def _replace(self, endpoint: str) -> None:

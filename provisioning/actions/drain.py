@@ -102,11 +102,7 @@ def _list_evictable(cluster: Cluster, node: str) -> list[client.V1Pod]:
 
 def require_drainable(cluster: Cluster, node: str) -> None:
     """Raise ActionFailed if a node has a Pod that no controller would replace."""
-
-    def look() -> None:
-        _list_evictable(cluster, node)
-
-    retry_until_done(f"the Pods of {node}", look, DRAIN_TIMEOUT_S)
+    retry_until_done(f"the Pods of {node}", lambda: _list_evictable(cluster, node), DRAIN_TIMEOUT_S)
 
 
 def await_controllers(cluster: Cluster) -> None:

@@ -1,4 +1,4 @@
-"""Moves machines to their hosts, and the drives of those that Proxmox HA restarts to the shared storage."""
+"""Migrates machines to their declared hosts, and moves the drives of Proxmox HA's machines to shared storage."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -18,7 +18,7 @@ PLACED = re.compile(r"^haproof host (\S+)$\n?", re.MULTILINE)
 class MachinesPlaced:
     """Migrates each machine once to the host that the file gives it; running machines go on running.
 
-    One that a person or Proxmox HA moves afterwards stays where it is, until the file gives it another host.
+    If a person or Proxmox HA moves a machine afterwards, the machine stays there until its declared host changes.
     """
 
     environment: Environment
@@ -27,7 +27,7 @@ class MachinesPlaced:
     name: str = "machines placed"
 
     def _find_unplaced(self) -> Iterator[tuple[Machine, str, str]]:
-        """Machines with the host that they are on, empty if they do not exist yet, and the one that they get."""
+        """Yields (machine, current host or "", declared host) for machines that no build has placed there yet."""
         declared, present = place_machines(self.environment), locate_machines(self.environment, self.hypervisor.vms())
         for machine in self.machines:
             notes = str(self.hypervisor.config(machine.vmid).get("description", "")) if machine in present else ""
@@ -35,7 +35,7 @@ class MachinesPlaced:
                 yield machine, present.get(machine, ""), declared[machine]
 
     def pending(self) -> Sequence[str]:
-        """A line for each machine that has not been on its host yet."""
+        """A line for each machine to migrate, or to mark as placed."""
         return [
             f"migrate {machine.name} from {now} to {host}"
             if now not in ("", host)
@@ -44,7 +44,7 @@ class MachinesPlaced:
         ]
 
     def list_manual_settings(self) -> Sequence[str]:
-        """Migrations after which the target does not survive the loss of a host."""
+        """A line for each single point of failure that a migration outside of builds has created."""
         placement = place_machines(self.environment)
         moving = {machine for machine, _, _ in self._find_unplaced()}
         present = locate_machines(self.environment, self.hypervisor.vms())
@@ -63,7 +63,7 @@ class MachinesPlaced:
 
 @dataclass(frozen=True)
 class DrivesShared:
-    """Moves each drive of the machines for Proxmox HA to the shared storage, also while they run."""
+    """Moves the drives of the machines that Proxmox HA manages to the shared storage, without a shutdown."""
 
     environment: Environment
     machines: tuple[Machine, ...]
@@ -82,7 +82,7 @@ class DrivesShared:
         return [f"move the drive {key} of {machine.name} to {shared}" for machine, key in self._find_local()]
 
     def apply(self) -> None:
-        """Move them; Proxmox VE deletes a former volume when its copy is in use. Raises HypervisorError."""
+        """Move the drives; Proxmox VE deletes a former volume when its copy is in use. Raises HypervisorError."""
         for machine, key in list(self._find_local()):
             storage = choose_storage(self.environment, machine)
             self.hypervisor.task(
@@ -91,7 +91,7 @@ class DrivesShared:
 
 
 def find_local_drives(hypervisor: ProxmoxClient, machine: Machine) -> dict[str, str]:
-    """The drives of a machine that other hosts do not have, each with its storage; raises HypervisorError."""
+    """The storage of each drive of a machine that is not on shared storage, by drive; raises HypervisorError."""
     rows = hypervisor.on(hypervisor.host_of(machine.vmid)).call("get", "storage")
     shared = {row["storage"] for row in rows if row.get("shared")}
     drives = parse_storages(hypervisor.config(machine.vmid))

@@ -1,13 +1,12 @@
 """Adds the shortened indexes that the site's tables lack (docs/plugins.md#indexes)."""
 
-import json
 import re
-import shlex
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from common.errors import ActionFailed
+from common.scripts import read_script
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.action import Interruption
@@ -26,13 +25,8 @@ TIMEOUT_S = 3600
 
 def create_search_script(export: str) -> str:
     """The script that prints each source file that may declare an index with several parts, and a NUL after it."""
-    folders = " ".join(shlex.quote(f"{export}/wp-content/{name}") for name in FOLDERS)
-    search = f"grep -rlZziP --include='*.php' --include='*.sql' {shlex.quote(INDEX_START)}"
-    return (
-        "set -e; export LC_ALL=C; found=$(mktemp); trap 'rm -f $found' EXIT\n"
-        f'for folder in {folders}; do test ! -d "$folder" || {search} "$folder" >> $found || test $? = 1; done\n'
-        """sort -z $found | xargs -0r sh -c 'for file; do cat "$file" && printf "\\0" || exit; done' -"""
-    )
+    folders = (f"{export}/wp-content/{name}" for name in FOLDERS)
+    return read_script(__file__, "print-matching-sources.sh", INDEX_START, *folders)
 
 
 @dataclass(frozen=True)
@@ -51,25 +45,21 @@ class IndexesAdded:
         return self.database.environment.with_role(Role.NFS)[0]
 
     def _read(self, columns: str, source: str) -> list[list[Any]]:
-        """Rows of a query in the site's schema. JSON keeps values with tabs and line breaks apart."""
-        start = f"SET NAMES utf8mb4; USE {quote_name(self.database.site.database)};"
-        return [
-            json.loads(row[0]) for row in self.database.query(f"{start} SELECT JSON_ARRAY({columns}) FROM {source}")
-        ]
+        return self.database.select(columns, source, f"USE {quote_name(self.database.site.database)}; ")
 
     def _read_tables(self) -> dict[str, Table]:
         """The site's tables in NDB, with what decides about their indexes."""
-        own = "WHERE table_schema = SCHEMA()"
-        names = self._read("table_name", f"information_schema.tables {own} AND engine = 'ndbcluster'")
+        in_schema = "WHERE table_schema = SCHEMA()"
+        names = self._read("table_name", f"information_schema.tables {in_schema} AND engine = 'ndbcluster'")
         tables = {name: Table(name) for [name] in sorted(names)}
         fields = (
             "table_name, column_name, CONVERT(data_type, CHAR), character_maximum_length, character_set_name, extra"
         )
-        for table, name, kind, length, charset, extra in self._read(fields, f"information_schema.columns {own}"):
+        for table, name, kind, length, charset, extra in self._read(fields, f"information_schema.columns {in_schema}"):
             column = Column(name, kind, f"({length})", charset=charset or "", attributes=extra.split())
             column.expression = extra if "VIRTUAL" in extra else ""
             tables.get(table, Table("")).columns[name.lower()] = column
-        source = f"information_schema.statistics {own} ORDER BY table_name, index_name, seq_in_index"
+        source = f"information_schema.statistics {in_schema} ORDER BY table_name, index_name, seq_in_index"
         keys: dict[tuple[str, str], list[KeyPart]] = {}
         for table, index, name in self._read("table_name, index_name, column_name", source):
             keys.setdefault((table, index), []).append(KeyPart(name or ""))

@@ -16,6 +16,7 @@ from clients.reachability import is_responding
 from clients.ssh import Shell, Unreachable
 from common.errors import ActionFailed
 from common.parallel import in_parallel
+from common.scripts import read_script
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.target.releases import parse_version
@@ -39,8 +40,8 @@ def select_newer_tags(declared: Iterable[tuple[str, str]], images: str) -> dict[
 
     A file keeps its tags through upgrades, and an older etcd could not join the cluster afterwards.
     """
-    own = dict(re.findall(r"/(?:core)?(etcd|dns):(\S+)", images))
-    return {name: tag for name, tag in declared if parse_version(tag) > parse_version(own.get(name, ""))}
+    defaults = dict(re.findall(r"/(?:core)?(etcd|dns):(\S+)", images))
+    return {name: tag for name, tag in declared if parse_version(tag) > parse_version(defaults.get(name, ""))}
 
 
 def create_server_flag(machine: Machine) -> dict[str, str]:
@@ -156,16 +157,7 @@ class Progress(StrEnum):
     FINISHED = "finished"
 
 
-# If an earlier build was killed, its kubeadm may still run: this script waits for it. It exits on a finished node.
-RESET = f"""
-    exec 9>/run/haproof-kubeadm
-    flock --wait {KUBEADM_TIMEOUT_S // 2} 9 || {{ echo "another kubeadm is still running here" >&2; exit 75; }}
-    if [ -e {KUBEADM_MARKER} ]; then
-        kubeadm reset --force --cri-socket {CRI_SOCKET} 9>&- && rm -rf /etc/cni/net.d/*
-    elif [ -e {NODE} ]; then
-        exit 0
-    fi
-"""
+RESET = read_script(__file__, "reset-kubeadm.sh", KUBEADM_TIMEOUT_S // 2, KUBEADM_MARKER, CRI_SOCKET, NODE)
 # The controller manager does the same, but only after its grace period, which begins anew when it starts.
 MARK_NOT_READY = """
     export KUBECONFIG=/etc/kubernetes/admin.conf

@@ -1,14 +1,11 @@
 """The action that installs and configures the software of machines, in the process `provisioning.nodes`."""
 
-import base64
 import hashlib
 import json
 import logging
 import os
-import re
 import subprocess
 import sys
-import textwrap
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +18,7 @@ import requests
 
 from clients.local_state import State
 from clients.ssh import Shell
+from common.atomic_file import write_json
 from common.errors import ActionFailed, explain_request_error
 from common.parallel import in_parallel
 from environments.layout import PROBE_PATH
@@ -46,17 +44,13 @@ from provisioning.nodes.job import (
     VirtualAddressJob,
 )
 from provisioning.nodes.texts import START_GUEST_AGENT, digest, ndb_config
+from provisioning.openpgp import armor_key, identify_key
 from provisioning.target.disks import parse_disks
 from provisioning.target.survey import NDB_ROLES, Survey
 
 LOG = logging.getLogger(__name__)
 TIMEOUT_S = 1200
 SAVED_KEYS_LOCK = threading.RLock()  # keys are downloaded in parallel, and saved in one file
-PRIMARY_KEY_PACKET = 6
-ARMORED_KEY = re.compile(
-    r"-----BEGIN PGP PUBLIC KEY BLOCK-----\n(?:\w+: .*\n)*\n([A-Za-z0-9+/\n]+=*)\n(?:=.{4}\n)?"
-    r"-----END PGP PUBLIC KEY BLOCK-----\s*"
-)
 # Operations that interrupt visitors, with the operation that installs the package, the effect, and its seconds. If the
 # same plan installs the package, nothing is interrupted.
 RESTARTS = {
@@ -350,7 +344,7 @@ def signing_key(source: AptSource, state: State) -> str:
         expected = Path(expected.removeprefix("file:")).read_text()
     if not expected:
         LOG.warning("first use of the key at %s: later builds accept only this one, with the SHA-256 %s", url, digest_)
-    elif digest_ not in expected.split() and digest_primary_keys(key) != digest_primary_keys(expected):
+    elif digest_ not in expected.split() and identify_key(key) != identify_key(expected):
         raise ActionFailed(
             f"the key at {url} has changed, and nothing was installed: its SHA-256 is {digest_}, expected "
             f"{source.key_sha256 or 'the key of the first build'}; if its publisher announced a new key, "
@@ -358,41 +352,13 @@ def signing_key(source: AptSource, state: State) -> str:
         )
     if saved.get(url) != key:
         with SAVED_KEYS_LOCK:
-            state.package_keys.write_text(json.dumps({**_read_saved_keys(state), url: key}, indent=1))
+            write_json(state.package_keys, {**_read_saved_keys(state), url: key})
     return key
 
 
 def _read_saved_keys(state: State) -> dict[str, str]:
     with SAVED_KEYS_LOCK:
         return json.loads(state.package_keys.read_text()) if state.package_keys.exists() else {}
-
-
-def digest_primary_keys(armored: str) -> str:
-    """The digest of the primary keys in an OpenPGP key, which stays the same when their expiry date is extended.
-
-    It is the digest of the whole text if that has another form than GnuPG's (RFC 9580, sections 4.2.2 and 6.2).
-    """
-    match = ARMORED_KEY.fullmatch(armored)
-    packets, start, primary = base64.b64decode(match[1]) if match else b"", 0, b""
-    while start < len(packets):
-        header, length_size = packets[start], 1 << (packets[start] & 3)
-        body = start + 1 + length_size
-        end = body + int.from_bytes(packets[start + 1 : body])
-        if header & 0xC0 != 0x80 or length_size > 4 or end > len(packets):
-            return hashlib.sha256(armored.encode()).hexdigest()
-        if header >> 2 & 0xF == PRIMARY_KEY_PACKET:
-            primary += packets[start:end]
-        start = end
-    return hashlib.sha256(primary or armored.encode()).hexdigest()
-
-
-def armor_key(key: bytes) -> str:
-    """An OpenPGP key as armored text, from binary or armored form (RFC 9580, section 6.2; no checksum needed)."""
-    begin, end = "-----BEGIN PGP PUBLIC KEY BLOCK-----", "-----END PGP PUBLIC KEY BLOCK-----"
-    if key.lstrip().startswith(begin.encode()):
-        return key.decode()
-    lines = textwrap.wrap(base64.b64encode(key).decode(), 64)
-    return "\n".join([begin, "", *lines, end, ""])
 
 
 def apt_source(name: str, source: AptSource, state: State) -> AptSourceJob:

@@ -30,7 +30,7 @@ APT = (
 )
 KUBELET_STARTED = "systemctl show --timestamp=unix --property=ActiveEnterTimestamp --value kubelet"
 # Asks this node's own API server, which is ready only if its member of etcd is.
-OWN_API_READY = "kubectl --kubeconfig /etc/kubernetes/admin.conf --server https://{}:6443 get --raw /readyz"
+NODE_API_READY = "kubectl --kubeconfig /etc/kubernetes/admin.conf --server https://{}:6443 get --raw /readyz"
 
 
 class Watch:
@@ -149,7 +149,7 @@ class Rollout:
         """Raises NotYet. A node that restarts quickly stays Ready throughout, so its new kubelet must have said so."""
         shell = self.survey.shell
         if machine.role is Role.CONTROL_PLANE:
-            reply = shell.run(machine, OWN_API_READY.format(self.survey.environment.address(machine)))
+            reply = shell.run(machine, NODE_API_READY.format(self.survey.environment.address(machine)))
             if reply.exit_code:
                 raise NotYet(f"its API server is not ready: {reply.stderr.strip()[-200:]}")
         started = shell.check(machine, KUBELET_STARTED).strip().removeprefix("@")

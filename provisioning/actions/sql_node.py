@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
+from typing import Any
 
 from clients.ssh import CommandResult, Shell
 from common.errors import ActionFailed
@@ -111,6 +112,11 @@ class Database:
         output = self.shell.check(self.machine, MYSQL_COMMAND, stdin=sql, timeout_s=60)
         return [tuple(line.split("\t")) for line in output.splitlines()]
 
+    def select(self, columns: str, source: str, before: str = "") -> list[list[Any]]:
+        """The rows of a query after the statements `before`. JSON keeps values with tabs and line breaks apart."""
+        rows = self.query(f"SET NAMES utf8mb4; {before}SELECT JSON_ARRAY({columns}) FROM {source}")
+        return [json.loads(row[0]) for row in rows]
+
     def accounts(self) -> list[MysqlAccount]:
         """All accounts of root and of the site's user, for any host."""
         users = ", ".join(quote_sql(user) for user in ("root", self.site.database_user))
@@ -143,12 +149,12 @@ class Database:
     def list_backup_reads(self) -> dict[str, str]:
         """The comments of the site's tables that NDB reads from backup replicas, unless they have options for NDB."""
         schema = quote_sql(self.site.database)
-        rows = self.query(
-            "SET NAMES utf8mb4; SELECT JSON_ARRAY(table_name, table_comment) FROM information_schema.tables "
+        source = (
+            "information_schema.tables "
             f"WHERE table_schema = {schema} AND LOCATE('NDB_TABLE=', table_comment) = 0 AND BINARY table_name IN "
             f"(SELECT BINARY table_name FROM ndbinfo.dictionary_tables WHERE database_name = {schema} AND read_backup)"
         )
-        return dict(json.loads(row[0]) for row in rows)
+        return dict(self.select("table_name, table_comment", source))
 
     def serves_site(self) -> bool:
         """Whether the site's address for the database leads to this server; raises Unreachable."""

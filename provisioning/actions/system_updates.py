@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from clients.durable import SYNC
+from common.scripts import read_script
 from environments.model import Machine
 from provisioning.actions.restarts import format_restart
 from provisioning.actions.rolling import APT, COMMAND_TIMEOUT_S, Rollout, restart_order
@@ -21,20 +22,7 @@ INSTALLING = "/var/lib/haproof/installing-updates"
 # With new packages, because each kernel has a name of its own. Held packages stay, and none is removed.
 UPGRADE = "upgrade --with-new-pkgs"
 UNREAD = "unread "  # before the address of a source
-# Without `--error-on`, a source that cannot be reached would look like one without updates. Its old lists are deleted,
-# because one package that cannot be downloaded would stop all others.
-LIST = f"""
-    if ! output=$(LC_ALL=C apt-get update --error-on=any 2>&1); then
-        unread=$(echo "$output" | sed -n 's|^E: Failed to fetch \\([^ ]*/\\).*|\\1|p')
-        if test -z "$unread" || ! echo "$output" | grep -qE '^(Hit|Get):'; then echo "$output" >&2; exit 1; fi
-        for source in $unread; do
-            echo "{UNREAD}$source"
-            apt-get indextargets --format '$(FILENAME) $(URI)' | grep -F " $source" | cut -d ' ' -f 1 | xargs rm -f
-        done
-    fi
-    apt-get --simulate {UPGRADE} || exit
-    ! test -e {RESTART_DUE} -o -e {INSTALLING} || echo {RESTART_DUE}
-"""
+LIST = read_script(__file__, "list-updates.sh", UNREAD, RESTART_DUE, INSTALLING, *UPGRADE.split())
 INSTALL = f"touch {RESTART_DUE} {INSTALLING}\n{SYNC}\n{APT} {UPGRADE}\n{SYNC}\nrm {INSTALLING}"
 NAMED_MAX = 3
 

@@ -20,21 +20,22 @@ from provisioning.actions.site import site_pods
 from provisioning.backup.precaution import Precaution
 from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.php import SOURCES, read_code
+from provisioning.target.releases import parse_version
 
 INSTALL_TIMEOUT_S = 1200  # a full package has about 3000 files, and the file server syncs each one
 RESULT = "haproof-result:"  # marks our line among those that plugins and PHP print
 
 
-def _parse_version(version: str) -> tuple[int, ...]:
-    return tuple(map(int, re.findall(r"\d+", version.partition("-")[0])))
+def _parse_release(version: str) -> tuple[int, ...]:
+    return parse_version(version.partition("-")[0])
 
 
 def pending_updates(installed: str, offered: Sequence[str]) -> list[str]:
     """Newer releases of the installed branch (6.8 for 6.8.1), oldest first: security and maintenance only."""
-    branch = _parse_version(installed)
-    numbers = {version: _parse_version(version) for version in offered}
+    branch = _parse_release(installed)
+    numbers = {version: _parse_release(version) for version in offered}
     newer = [version for version, parts in numbers.items() if parts[:2] == branch[:2] and parts > branch]
-    return sorted(newer, key=_parse_version)
+    return sorted(newer, key=_parse_release)
 
 
 @dataclass(frozen=True)

@@ -1,12 +1,8 @@
-"""A WordPress from elsewhere, as a folder with its `wp-content` and a dump of its database (docs/import.md).
-
-As a program, this module prints a dump as `provisioning.dumps` converts it.
-"""
+"""A WordPress from elsewhere, as a folder with its `wp-content` and a dump of its database (docs/import.md)."""
 
 import math
 import os
 import re
-import signal
 import stat
 import sys
 from collections.abc import Iterable, Sequence
@@ -26,8 +22,7 @@ from provisioning.backup.omissions import ALL_IN_ONE, lacks_activations, list_fi
 from provisioning.backup.package import read_package
 from provisioning.backup.settings import create_file_job
 from provisioning.dumps.errors import DumpFileError
-from provisioning.dumps.findings import Findings
-from provisioning.dumps.output import write_sql
+from provisioning.dumps.findings import Findings, format_problems
 from provisioning.dumps.placeholder import PLACEHOLDER
 from provisioning.dumps.plan import ImportPlan, plan_import
 from provisioning.dumps.site import PREFIX
@@ -41,7 +36,7 @@ OWNER = "www-data"  # as in `nodes.nfs`, which only pyinfra's process can import
 DUMP_ENDINGS, ARCHIVE_ENDINGS = (".sql", ".sql.gz"), (".gz", ".bz2", ".xz", ".zip")
 SQLITE_FILES = (f"{CONTENT}/database/.ht.sqlite",)  # of WordPress's plugin for SQLite
 NAMES_MAX = 10  # of files in one remark
-PROBLEMS_MAX, RULES_MAX = 8, 40  # in one message
+RULES_MAX = 40  # in one message
 MEMORY_RESERVE = 1.5  # room for growth; NDB also keeps 5 % for restarts
 
 
@@ -62,15 +57,15 @@ class SiteFolder:
     def copy_files(self, shell: Shell, machine: Machine, folder: str) -> str:
         """Copy `wp-content` and the root's access rules; the image adds WordPress itself. Raises ActionFailed."""
         site = f"{folder}/site"
-        own = f"test $(id -u) != 0 || chown -R {OWNER}:{OWNER} {site}"  # on a NAS, their owner has written them
-        script = create_file_job(f"rm -rf {folder} && mkdir -p {site} && tar -C {site} -xf - && {{ {own}; }}")
+        chown = f"test $(id -u) != 0 || chown -R {OWNER}:{OWNER} {site}"  # on a NAS, their owner has written them
+        script = create_file_job(f"rm -rf {folder} && mkdir -p {site} && tar -C {site} -xf - && {{ {chown}; }}")
         archive = (sys.executable, "-m", content.__name__, str(self.folder), str(self.dump))
         shell.pipe(archive, machine, script, timeout_s=COPY_TIMEOUT_S)
         return site
 
     def create_dump_command(self, *_: object) -> Sequence[str]:
-        """The local command that prints the converted dump: it runs this module."""
-        return (sys.executable, "-m", __name__, str(self.dump), self.administrator)
+        """The local command that prints the converted dump."""
+        return (sys.executable, "-m", "provisioning.dumps", str(self.dump), self.administrator)
 
 
 def read_site_folder(environment: Environment, folder: Path) -> SiteFolder:
@@ -79,8 +74,7 @@ def read_site_folder(environment: Environment, folder: Path) -> SiteFolder:
     plan = plan_import(read_chunks(dump), findings, site.admin_user)
     if findings.problems:
         advice = "\nCorrect that on the old site, and make a new dump." if findings.needs_correction else ""
-        name = escape_line(str(dump))
-        raise ActionFailed(f"{name} cannot be imported, and nothing was changed:{_list_problems(findings)}{advice}")
+        raise ActionFailed(f"{_format_refusal(dump)}:{format_problems(findings.problems)}{advice}")
     rows = _apply_package(folder, dump, plan, findings)
     walk = ContentWalk(folder, dump)
     entries = dict(walk.list_entries())
@@ -88,11 +82,11 @@ def read_site_folder(environment: Environment, folder: Path) -> SiteFolder:
     refused_paths = _read_refused_paths()
     review = Review(folder, entries, walk.rules, walk.links, refused_paths)
     host, path = _parse_address(findings.home)
-    start = f"{escape_line(str(folder))} cannot be imported, and nothing was changed"
+    start = _format_refusal(folder)
     if walk.problems:
-        raise ActionFailed(f"{start}:{_list_problems(Findings(problems=walk.problems))}")
+        raise ActionFailed(f"{start}:{format_problems(walk.problems)}")
     if exposed := [*review.list_problems(path)]:
-        problems = _list_problems(Findings(problems=exposed), RULES_MAX)
+        problems = format_problems(exposed, RULES_MAX)
         raise ActionFailed(f"{start}. Files that the old site protected could become public:{problems}\n{ADVICE}")
     edge = environment.edge
     hosts = {str(site.vip), *((edge.public_host, *edge.former_hosts) if edge else ())}
@@ -132,8 +126,8 @@ def _apply_package(folder: Path, dump: Path, plan: ImportPlan, findings: Finding
         return plan.rows | {table: (least + added, most + added)}
     if lacks_activations(folder, findings.options):
         raise ActionFailed(
-            f"{escape_line(str(dump))} cannot be imported, and nothing was changed: it does not name the active theme "
-            f"and plugins. {ALL_IN_ONE}; unpack that file from the same archive, and put it beside the dump"
+            f"{_format_refusal(dump)}: it does not name the active theme and plugins. "
+            f"{ALL_IN_ONE}; unpack that file from the same archive, and put it beside the dump"
         )
     return plan.rows
 
@@ -162,10 +156,11 @@ def _refuse_other_databases(folder: Path, names: Iterable[str]) -> None:
         try:
             refuse_other_database(file)
         except DumpFileError as error:
-            problems = _list_problems(Findings(problems=[str(error)]))
-            raise ActionFailed(
-                f"{escape_line(str(file))} cannot be imported, and nothing was changed:{problems}"
-            ) from None
+            raise ActionFailed(f"{_format_refusal(file)}:{format_problems([str(error)])}") from None
+
+
+def _format_refusal(path: Path) -> str:
+    return f"{escape_line(str(path))} cannot be imported, and nothing was changed"
 
 
 def _read_refused_paths() -> list[re.Pattern[str]]:
@@ -182,11 +177,6 @@ def _parse_address(url: str) -> tuple[str, str]:
         return "", ""
 
 
-def _list_problems(findings: Findings, count_max: int = PROBLEMS_MAX) -> str:
-    problems = limit_list(list(dict.fromkeys(findings.problems)), count_max)
-    return "".join(f"\n  - {escape_line(problem)}" for problem in problems)
-
-
 def _describe_memory(environment: Environment, copy_mib: int) -> str:
     ndb = environment.ndb
     node_mib = math.ceil(copy_mib * ndb.replicas / len(environment.with_role(Role.NDB_DATA)))
@@ -195,27 +185,7 @@ def _describe_memory(environment: Environment, copy_mib: int) -> str:
     return line if advised_mib <= ndb.data_memory_mib else f"{line}: first raise ndb.data_memory_mib to {advised_mib}"
 
 
-def main() -> None:
-    """Print a converted dump, and its problems on standard error.
-
-    With an administrator's login as the second argument, as in a restore, a dump with problems is not printed: the file
-    may have changed since the plan.
-    """
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # if MySQL stops, its error is the one to read
-    dump, administrator, findings = Path(sys.argv[1]), "".join(sys.argv[2:3]), Findings()
-    plan = plan_import(read_chunks(dump), findings, administrator)
-    if findings.problems:
-        sys.stderr.write(f"{dump} cannot be imported:{_list_problems(findings)}\n")
-        if administrator or not plan.tables:
-            sys.exit(1)
-    try:
-        with open(sys.stdout.fileno(), "wb", closefd=False) as output:
-            output.writelines(write_sql(read_chunks(dump), plan))
-            if plan.prefix == PLACEHOLDER and (package := read_package(dump)):
-                output.write(package.render_sql(findings.options))
-    except OSError as error:
-        sys.exit(f"{dump} cannot be printed: {error.strerror}")
-
-
 if __name__ == "__main__":
+    from provisioning.dumps.__main__ import main
+
     main()

@@ -15,6 +15,7 @@ from pathlib import PurePosixPath
 from common.errors import ActionFailed
 from provisioning.actions.sql_node import quote_sql
 from provisioning.backup.settings import NODES
+from provisioning.dumps.tokens import quote_name
 
 LOG = logging.getLogger(__name__)
 TABLES, PROGRAMS, VIEWS = "tables.sql", "programs.sql", "views.sql"
@@ -34,11 +35,6 @@ class SqlServer:
     mysql: str
     query: Callable[[str], Sequence[Sequence[str]]]
     load: Callable[[str, str], object]
-
-
-def quote_name(name: str) -> str:
-    """An identifier of SQL."""
-    return "`" + name.replace("`", "``") + "`"
 
 
 def create_dump_filter(engine: str, account: str) -> str:

@@ -15,6 +15,7 @@ from typing import Protocol
 
 from clients.ssh import CommandResult, Shell
 from common.errors import ActionFailed
+from common.scripts import read_script
 from common.text import escape_line
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
@@ -404,18 +405,5 @@ def create_clear_script(export: str) -> str:
 
 
 def create_move_script(source: str, export: str) -> str:
-    """The script that moves the content of `source`, a directory below the STAGING of `export`, to `export`.
-
-    `export` also gets the time of `source`, and its owner and mode unless it is on a NAS. There, a folder moves only if
-    it is writable.
-    """
-    return f"""
-set -e
-test $(id -u) = 0 || find {source} -maxdepth 1 -type d ! -perm -u+w -exec chmod u+w -- {{}} +
-find {source} -mindepth 1 -maxdepth 1 ! -name lost+found -exec mv -t {export} -- {{}} +
-if test $(id -u) = 0; then
-    chown --reference={source} {export}
-    chmod --reference={source} {export}
-fi
-touch --reference={source} {export}
-"""
+    """The script that moves the content of `source`, a directory below the STAGING of `export`, to `export`."""
+    return read_script(__file__, "move-restored.sh", source, export)

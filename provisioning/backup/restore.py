@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from clients.ssh import CommandResult
 from common.errors import ActionFailed
 from common.formats import explain_newer
+from common.scripts import read_script
 from environments.model import Backup, Environment, Period
 from provisioning.backup.causes import Cause, explain_restic_error, find_cause, hide_secrets, limit_time, list_messages
 from provisioning.backup.objects import create_dump_filter
@@ -175,31 +176,13 @@ def create_serve_script(environment: Environment, configuration: str, password: 
     }
     exports = "\n".join(f"export {name}={shlex.quote(value)}" for name, value in variables.items())
     serve = f"#!/bin/sh\n{exports}\nexec php -S 127.0.0.1:80 -t {FOLDER}{environment.nfs.export}\n"
-    return f"""
-set -e
-umask 077
-{create_copy_script()}
-systemctl disable --quiet --now mysql 2> /dev/null || true
-rm -rf /var/lib/mysql
-install -d -o mysql -g mysql /var/lib/mysql /run/mysqld
-server="mysqld --no-defaults --datadir=/var/lib/mysql --secure-file-priv=NULL"
-$server --user=mysql --initialize-insecure
-systemd-run --quiet --collect --unit=restored-database --uid=mysql $server --socket={SOCKET} --skip-networking \
-    --mysqlx=0 --disable-log-bin --performance-schema=OFF
-for _ in $(seq 60); do {MYSQL} -e 'SELECT 1' > /dev/null 2>&1 && break; sleep 1; done
-{MYSQL} <<'END'
-CREATE DATABASE `{site.database}`;
-CREATE USER {ACCOUNT} IDENTIFIED BY '{password}';
-GRANT ALL ON `{site.database}`.* TO {ACCOUNT};
-END
-{create_dump_filter("InnoDB", ACCOUNT)} {FOLDER}{DUMP} | {MYSQL} '{site.database}'
-cat > {FOLDER}/serve <<'END'
-{serve}END
-systemd-run --quiet --collect --unit=restored-site sh {FOLDER}/serve
-for _ in $(seq 30); do curl -s -o /dev/null http://127.0.0.1/ && exit 0; sleep 1; done
-echo "the restored site does not respond" >&2
-exit 1
-"""
+    statements = (
+        f"CREATE DATABASE `{site.database}`; CREATE USER {ACCOUNT} IDENTIFIED BY '{password}'; "
+        f"GRANT ALL ON `{site.database}`.* TO {ACCOUNT};"
+    )
+    print_dump = f"{create_dump_filter('InnoDB', ACCOUNT)} {FOLDER}{DUMP}"
+    script = read_script(__file__, "serve-restored.sh", SOCKET, site.database, statements, print_dump, FOLDER, serve)
+    return f"set -e\numask 077\n{create_copy_script()}\n{script}"
 
 
 def create_open_script(environment: Environment) -> str:
@@ -209,26 +192,8 @@ def create_open_script(environment: Environment) -> str:
     shows the list in its place, without the page's id.
     """
     site = environment.wordpress
-    mysql = f"{MYSQL} --batch --skip-column-names '{site.database}'"
-    pages = f"""SELECT ID FROM wp_posts WHERE post_status = 'publish' AND post_type IN ('post', 'page')
-        AND ID NOT IN (SELECT option_value FROM wp_options WHERE option_name = 'page_for_posts')
-        ORDER BY post_date DESC LIMIT {NEWEST}"""
-    uploads = f"""SELECT meta_value FROM wp_postmeta WHERE meta_key = '_wp_attached_file'
-        ORDER BY post_id DESC LIMIT {NEWEST}"""
     folder = f"{FOLDER}{environment.nfs.export}"
-    return f"""
-visit="curl --write-out %{{http_code}} --silent --location --max-time 60 --connect-to ::127.0.0.1:80"
-{mysql} -e "{pages}" | while read -r id; do
-    code=$($visit --output /tmp/page "http://{site.vip}/?p=$id" < /dev/null)
-    grep -Eq "(postid|page-id)-$id[^0-9]" /tmp/page && shown=shown || shown=missing
-    echo "page $id $code $shown"
-done
-{mysql} -e "{uploads}" | while read -r name; do
-    code=$($visit --output /tmp/upload "http://{site.vip}/wp-content/uploads/$name" < /dev/null)
-    cmp -s /tmp/upload "{folder}/wp-content/uploads/$name" && shown=shown || shown=missing
-    echo "upload $name $code $shown"
-done
-"""
+    return read_script(__file__, "open-restored.sh", SOCKET, site.database, site.vip, folder, NEWEST)
 
 
 def parse_opened(output: str) -> tuple[dict[str, int], list[str]]:

@@ -1,6 +1,11 @@
 """What the owner learns about a dump."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+
+from common.text import escape_line, limit_list
+
+PROBLEMS_MAX = 8  # in one message
 
 
 @dataclass
@@ -25,3 +30,8 @@ class Findings:
     def needs_correction(self) -> bool:
         """Whether a problem has to be corrected on the old site."""
         return not self._unrelated_to_content.issuperset(self.problems)
+
+
+def format_problems(problems: Iterable[str], count_max: int = PROBLEMS_MAX) -> str:
+    """A list of the distinct problems, to follow a colon."""
+    return "".join(f"\n  - {escape_line(problem)}" for problem in limit_list([*dict.fromkeys(problems)], count_max))

@@ -6,17 +6,17 @@ import gzip
 import lzma
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from io import BufferedIOBase
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 from provisioning.dumps.errors import DumpFileError
 from provisioning.dumps.other_databases import name_other_database
 
 CHUNK_BYTES = 2**18
 DUMP_GIB_MAX = 16  # unpacked
+OPENERS: dict[bytes, Callable[..., Any]] = {b"\x1f\x8b": gzip.open, b"BZh": bz2.open, b"\xfd7zXZ": lzma.open}
 OTHER_ARCHIVES = {"zstd": (0, b"\x28\xb5\x2f\xfd"), "7-Zip": (0, b"7z\xbc\xaf"), "RAR": (0, b"Rar!")}
 OTHER_ARCHIVES |= {"tar": (257, b"ustar"), "gzip twice": (0, b"\x1f\x8b")}
 EXPORT_ADVICE = "export the database as SQL, with `wp db export`, mysqldump or phpMyAdmin"
@@ -58,15 +58,12 @@ def is_from_finder(path: str) -> bool:
     return name.startswith("._") or name in (".DS_Store", "__MACOSX")
 
 
-def _open(dump: Path, stack: ExitStack) -> IO[bytes] | BufferedIOBase:
+def _open(dump: Path, stack: ExitStack) -> IO[bytes]:
     file = stack.enter_context(dump.open("rb"))
     start = file.peek()
-    if start.startswith(b"\x1f\x8b"):
-        return stack.enter_context(gzip.GzipFile(fileobj=file))
-    if start.startswith(b"BZh"):
-        return stack.enter_context(bz2.BZ2File(file))
-    if start.startswith(b"\xfd7zXZ"):
-        return stack.enter_context(lzma.LZMAFile(file))
+    for signature, open_packed in OPENERS.items():
+        if start.startswith(signature):
+            return stack.enter_context(open_packed(file))
     if not start.startswith(b"PK\x03\x04"):
         return file
     archive = stack.enter_context(zipfile.ZipFile(file))

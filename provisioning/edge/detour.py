@@ -3,13 +3,10 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from kubernetes.client.exceptions import ApiException
-from requests import codes
-
 from clients.cloudflare import Account, IngressRule
-from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from environments.layout import NAME, NAMESPACE
+from clients.kubernetes import Cluster
 from environments.roles import Role
+from provisioning.page_cache.address import read_site_service
 
 
 @dataclass(frozen=True)
@@ -24,13 +21,7 @@ class TunnelDetoured:
         """The tunnel's new rules, with a worker instead of the old VIP; empty if the VIP does not change."""
         environment = self.cluster.environment
         tunnel = self.account.tunnel() if self.cluster.exists() else None
-        if tunnel is None:
-            return []
-        try:
-            service = self.cluster.core.read_namespaced_service(NAME, NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S)
-        except ApiException as error:
-            if error.status != codes.not_found:
-                raise
+        if tunnel is None or (service := read_site_service(self.cluster)) is None:
             return []
         old_vip, rules = service.spec.load_balancer_ip, self.account.ingress(tunnel)
         if old_vip == str(environment.service_address) or all(rule.service != f"http://{old_vip}" for rule in rules):

@@ -14,12 +14,12 @@ from provisioning.php import OPEN_PATHS
 
 
 def build_forms_policy(environment: Environment) -> Policy:
-    """The policy of the open paths. The names of their applications start with its name."""
+    """The policy that lets everybody reach the forms. The names of the forms' applications start with this name."""
     return Policy(f"{environment.tag} public forms", "bypass", ({"everyone": {}},))
 
 
 def build_forms_applications(environment: Environment, policy: str) -> list[Application]:
-    """The declared applications, with the policy of this id. One for each host: each can have five paths."""
+    """The forms' applications, which use the policy with the id `policy`. One per host: the limit is five paths."""
     edge, name = environment.public_side, build_forms_policy(environment).name
     return [
         Application(f"{name} {host}", tuple(f"{host}/{path}" for path in OPEN_PATHS), (policy,), (), "24h")
@@ -28,11 +28,14 @@ def build_forms_applications(environment: Environment, policy: str) -> list[Appl
     ]
 
 
-def list_guards(account: Account) -> list[Application]:
-    """The applications over the public host, without one that opens exactly the declared paths; raises ActionFailed."""
+def list_protecting_applications(account: Account) -> list[Application]:
+    """The Access applications of the public host, except haproof's bypass for forms; raises ActionFailed."""
     environment = account.environment
     opened = {application.uris for application in build_forms_applications(environment, "")}
     return [each for each in account.applications_over(environment.public_side.public_host) if each.uris not in opened]
+
+
+list_guards = list_protecting_applications
 
 
 @dataclass(frozen=True)
@@ -59,7 +62,7 @@ class FormsOpened:
         ]
 
     def apply(self) -> None:
-        """Raises ActionFailed."""
+        """Create or update the policy, and then the applications; raises ActionFailed."""
         account = self.account
         declared = build_forms_policy(account.environment)
         policy = account.policies().get(declared.name)
@@ -77,8 +80,8 @@ class FormsClosed:
     everything: bool = False
     name: str = "public forms closed"
 
-    def _list_surplus(self) -> Iterator[tuple[str, str, str]]:
-        """For each object: its description, its kind in the API and its id."""
+    def _list_undeclared(self) -> Iterator[tuple[str, str, str]]:
+        """Yields (description, kind in the API, id) for each object to delete."""
         environment = self.account.environment
         prefix = build_forms_policy(environment).name
         declared = [] if self.everything else [each.name for each in build_forms_applications(environment, "")]
@@ -90,9 +93,9 @@ class FormsClosed:
 
     def pending(self) -> Sequence[str]:
         """A line for each object to delete; raises ActionFailed."""
-        return [f"delete the {description}" for description, _, _ in self._list_surplus()]
+        return [f"delete the {description}" for description, _, _ in self._list_undeclared()]
 
     def apply(self) -> None:
-        """Raises ActionFailed."""
-        for _, kind, id_ in list(self._list_surplus()):
+        """Delete the applications, and then the policy; raises ActionFailed."""
+        for _, kind, id_ in list(self._list_undeclared()):
             self.account.delete_access(kind, id_)

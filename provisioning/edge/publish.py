@@ -82,7 +82,7 @@ def load_suite_token(environment: Environment, state: State) -> ServiceToken | N
     return token
 
 
-def find_own_record(environment: Environment, records: Sequence[Record], tunnels: Sequence[Tunnel]) -> Record | None:
+def find_host_record(environment: Environment, records: Sequence[Record], tunnels: Sequence[Tunnel]) -> Record | None:
     """The public host's record, if this target may set it; raises ActionFailed if the host belongs to another site.
 
     A record of this target leads to its tunnel. One that leads to a deleted tunnel may be replaced, too.
@@ -201,7 +201,7 @@ class AccessDeclared:
     def pending(self) -> Sequence[str]:
         """A line for each thing that is not as declared; raises ActionFailed if the host belongs to another site."""
         account, (providers, outdated) = self.account, self._providers()
-        find_own_record(self._environment, account.records(), account.tunnels())
+        find_host_record(self._environment, account.records(), account.tunnels())
         token = account.service_token(self.token_name)
         stored_token = ServiceToken.load(self.state.service_token)
         lines = [f"identity provider {kind}" for kind in outdated]
@@ -260,7 +260,7 @@ class TunnelDeclared:
     def pending(self) -> Sequence[str]:
         """A line for each thing that is not as declared; raises ActionFailed if the host belongs to another site."""
         account, environment = self.account, self.account.environment
-        record = find_own_record(environment, account.records(), account.tunnels())
+        record = find_host_record(environment, account.records(), account.tunnels())
         tunnel = account.tunnel()
         lines = [] if tunnel and tunnel.name == environment.tag else [f"tunnel {environment.tag}"]
         if tunnel is None or account.ingress(tunnel) != build_ingress_rules(environment):
@@ -277,7 +277,7 @@ class TunnelDeclared:
     def apply(self) -> None:
         """Create or change what differs; raises ActionFailed."""
         account, environment = self.account, self.account.environment
-        record = find_own_record(environment, account.records(), account.tunnels())
+        record = find_host_record(environment, account.records(), account.tunnels())
         tunnel = account.tunnel() or account.make_tunnel()
         if tunnel.name != environment.tag:
             account.rename_tunnel(tunnel)

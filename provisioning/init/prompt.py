@@ -1,15 +1,13 @@
 """Answers from options, and else from the person at the terminal."""
 
-import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import typer
 
 from common.errors import CommandError
-from common.text import escape_line
+from common.text import escape_line, fill
 
-WIDTH = 80
 SHORT_ANSWERS = {"y": "yes", "n": "no"}
 
 
@@ -23,8 +21,7 @@ class InvalidAnswer(Exception):
 
 def print_refusal(cause: str) -> None:
     """Say why a question is asked again."""
-    lines = textwrap.wrap(escape_line(cause), WIDTH - 2, break_long_words=False, break_on_hyphens=False)
-    typer.echo("\n".join(f"  {line}" for line in lines), err=True)
+    typer.echo(fill(escape_line(cause), "  "), err=True)
 
 
 def name_option(key: str) -> str:

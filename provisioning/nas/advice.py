@@ -1,11 +1,11 @@
 """What can be wrong with an export, and the setting that repairs it on TrueNAS and on Synology's DSM."""
 
 import re
-import textwrap
 from collections.abc import Mapping
 from typing import NamedTuple
 
-WIDTH = 78
+from common.text import WIDTH, fill
+
 TRUENAS_SHARE, SYNOLOGY_RULE = "Shares > NFS > Edit", "Control Panel > Shared Folder > Edit > NFS Permissions"
 
 
@@ -19,10 +19,7 @@ class Advice(NamedTuple):
     def describe(self, subject: str) -> str:
         """Several lines, of which the first begins with `subject`."""
         lines = (f"{subject} {self.problem}.", f"TrueNAS: {self.truenas}.", f"Synology: {self.synology}.")
-        return "\n  ".join(
-            textwrap.fill(line, WIDTH, subsequent_indent="  ", break_on_hyphens=False, break_long_words=False)
-            for line in lines
-        )
+        return "\n  ".join(fill(line, hanging="  ", width=WIDTH - 2) for line in lines)
 
 
 _PROTOCOL = "System > Services > NFS", "Control Panel > File Services > NFS"

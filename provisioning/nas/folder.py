@@ -9,6 +9,7 @@ from posixpath import basename
 from clients.ssh import Shell
 from common.errors import ActionFailed
 from common.parallel import in_parallel
+from common.scripts import read_script
 from environments.model import Machine
 from environments.roles import Role
 from provisioning.nas.jobs import AS_SITE, RESERVE_BYTES, on_files
@@ -19,16 +20,7 @@ LOG = logging.getLogger(__name__)
 TIMEOUT_S = 180
 SCRATCH = "test"
 NOTE = "haproof keeps the files of a WordPress site in this folder. Its target has the id on the first line."
-# On one worker; the file server has written `first`.
-USE_FILES = """
-echo written > a && test -w a || problem write
-test "$(stat -c %u a)" = "$(stat -c %u first)" || problem owner
-for mode in 600 644; do chmod $mode a && test "$(stat -c %a a)" = $mode || problem modes; done
-test ! -e A || problem case
-mv a b || problem rename
-ln b c || problem link
-timeout -s KILL 30 flock 9 9>> b || problem lock
-"""
+USE_FILES = read_script(__file__, "use-files.sh")
 READ_FILE = 'test "$(cat b)" = written || problem read; echo more >> more || problem write'
 # On two workers at the same time.
 AWAIT = "for _ in $(seq 150); do test ! -e {} || break; sleep 0.2; done"

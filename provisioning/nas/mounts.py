@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 
 from clients.ssh import Shell
 from common.errors import ActionFailed
+from common.scripts import read_script
 from environments.model import Machine
 from provisioning.nas.advice import ADVICE, classify_mount_error
 from provisioning.nas.jobs import WITHOUT_NAS
@@ -30,17 +31,11 @@ def create_mounted_script(mounts: Mapping[str, Place], script: str, options: Seq
 
     Each run has caches of its own, so it reads what the server has. It waits for the one that a killed build has left.
     """
-    lines = [
-        "set -eu",
-        DEFINE_PROBLEM,
-        f"trap 'cd /; umount -cil {' '.join(f'{MOUNTS}/{name}' for name in mounts)} 2> /dev/null || true' EXIT",
-        "trap 'exit 1' HUP PIPE TERM",
-    ]
+    arguments: list[object] = [MOUNTS, MOUNT_TIMEOUT_S]
     for name, place in mounts.items():
         words = ",".join(("hard", f"nfsvers={place.version}", *options, "nosharecache", "retry=0"))
-        mount = f"LC_ALL=C timeout -s KILL {MOUNT_TIMEOUT_S} mount -t nfs -o {words} {shlex.quote(str(place))}"
-        lines += [f"mkdir -p {MOUNTS}/{name}", f"{mount} {MOUNTS}/{name} || problem mount {place.server}"]
-    text = "\n".join([*lines, f"cd {MOUNTS}", script])
+        arguments += [name, place, place.server, words]
+    text = f"{DEFINE_PROBLEM}\n{read_script(__file__, 'mount.sh', *arguments)}{script}"
     return f"mkdir -p {MOUNTS} && flock --close {MOUNTS} {WITHOUT_NAS} sh -c {shlex.quote(text)}"
 
 

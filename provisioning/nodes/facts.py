@@ -3,11 +3,13 @@
 import json
 import re
 from collections.abc import Iterable
+from itertools import chain
 from typing import Any
 
 from pyinfra.api import FactBase
 
 from clients.systemd import started_before
+from common.scripts import read_script
 from provisioning.nodes.installations import LIST_LEFT_MARKERS
 
 DEBIAN_SOURCES = "/etc/apt/sources.list.d/debian.sources"
@@ -76,14 +78,7 @@ class DisksToMount(Lines):
 
     def command(self, devices: dict[str, str], units: list[str]) -> str:
         """Compare the sizes of mounted file systems with those of their disks, which grow by whole GiB."""
-        checks = (
-            f"if ! mountpoint -q {directory}; then systemctl is-active -q {' '.join(units)} || echo {directory}; "
-            # The count of blocks times their size, and half a GiB: a file system can end a little before its disk.
-            f"elif test $(($(tune2fs -l {device} | sed -n 's/^Block [cs][a-z]*: *//p' | paste -sd '*') + 536870912)) "
-            f"-lt $(blockdev --getsize64 {device}); then echo {directory}; fi"
-            for directory, device in devices.items()
-        )
-        return "; ".join(checks)
+        return read_script(__file__, "list-disks-to-mount.sh", " ".join(units), *chain(*devices.items()))
 
 
 class IsMissing(Answer):

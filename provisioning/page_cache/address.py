@@ -6,9 +6,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import requests
-from kubernetes.client.exceptions import ApiException
 
-from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
+from clients.kubernetes import Cluster
 from clients.wordpress import WordPressClient
 from common.errors import ActionFailed
 from common.parallel import in_parallel
@@ -18,7 +17,7 @@ from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.action import Interruption
 from provisioning.actions.addons import retry_until_done
-from provisioning.actions.site import create_manifests
+from provisioning.actions.site import call_if_there, create_manifests
 from provisioning.page_cache.layout import HAS_ADDRESS, NODE_PORT, TUNNEL_LISTENER
 from provisioning.target.survey import Survey
 
@@ -53,12 +52,7 @@ def create_service() -> dict[str, Any]:
 
 def read_site_service(cluster: Cluster) -> Any:
     """The site's Service; None if there is none yet. Raises ApiException."""
-    try:
-        return cluster.core.read_namespaced_service(NAME, NAMESPACE, _request_timeout=REQUEST_TIMEOUT_S)
-    except ApiException as error:
-        if error.status != requests.codes.not_found:
-            raise
-        return None
+    return call_if_there(cluster.core.read_namespaced_service, NAME, NAMESPACE)
 
 
 def move_service(cluster: Cluster) -> None:

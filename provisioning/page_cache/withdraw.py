@@ -1,6 +1,5 @@
 """`haproof withdraw`: all caches forget a page at once."""
 
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ import typer
 from clients.ssh import Shell
 from common.errors import ActionFailed, expecting
 from common.parallel import in_parallel
+from common.scripts import read_script
 from environments.model import Machine
 from provisioning.page_cache.layout import UNIT, URL_HEADER
 from provisioning.page_cache.names import PUBLIC_KEYS
@@ -20,24 +20,6 @@ from provisioning.session import open_session
 TIMEOUT_S = 20
 URL_LENGTH_MAX = 500
 EVERYTHING = "^/"
-# The shell function `remove BAN` prints how many copies the ban has removed, or ? if that takes too long to count.
-# A ban is in force at once. The ban lurker, which `ban.list` wakes, then removes the copies and marks it with C.
-REMOVE = """
-count() { varnishstat -1 -f 'MAIN.bans*_obj_killed' | awk '{ sum += $2 } END { print sum }'; }
-settle() {
-    for _ in $(seq 20); do
-        varnishadm ban.list | grep -Eq '^[0-9.]+ +[0-9]+ +-' || return 0
-        sleep 0.1
-    done
-    return 1
-}
-remove() {
-    settle || true
-    before=$(count)
-    varnishadm "$1" > /dev/null || return
-    if settle; then echo $(($(count) - before)); else echo '?'; fi
-}
-"""
 
 
 @dataclass(frozen=True)
@@ -87,13 +69,13 @@ def create_ban(pattern: str) -> str:
 
 def create_script(patterns: Sequence[str]) -> str:
     """The shell script that drops pages from the cache of its machine, and prints a line for each pattern."""
-    return REMOVE + " && ".join(f"remove {shlex.quote(create_ban(pattern))}" for pattern in patterns)
+    return read_script(__file__, "withdraw.sh", *map(create_ban, patterns))
 
 
 def remove_copies(shell: Shell, patterns: Sequence[str]) -> dict[Machine, Removal]:
     """Drop pages on all caches."""
     # A cache that has stopped has no pages.
-    script = f"pidof -q {UNIT}d || {{ echo{' 0' * len(patterns)}; exit; }}{create_script(patterns)}"
+    script = f"pidof -q {UNIT}d || {{ echo{' 0' * len(patterns)}; exit; }}\n{create_script(patterns)}"
     removals = dict.fromkeys(shell.environment.cache_machines, Removal("not reachable"))
 
     def withdraw(machine: Machine) -> None:

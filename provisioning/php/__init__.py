@@ -3,7 +3,6 @@
 import base64
 import gzip
 import json
-import re
 import shlex
 from pathlib import Path
 from typing import Any
@@ -48,13 +47,6 @@ def create_copy_script(folder: str = FOLDER) -> str:
 def read_code(path: Path) -> str:
     """A PHP file as the argument of `php -r`, which also works in replicas that do not have the file."""
     return path.read_text(encoding="utf-8").removeprefix("<?php")
-
-
-def list_refused_files(site: Path) -> list[str]:
-    """The dumps and logs in `wp-content` of the folder `site`, by the first rule of apache.conf."""
-    pattern = re.compile(re.findall(r'^<LocationMatch "(.+)">$', read_files()["apache.conf"], re.MULTILINE)[0])
-    paths = (path.relative_to(site) for path in (site / "wp-content").rglob("*") if path.is_file())
-    return sorted(str(path) for path in paths if pattern.search(f"/{path}"))
 
 
 def count_processes(environment: Environment) -> int:

@@ -15,7 +15,7 @@ OF_ORIGIN = re.compile(
 OF_FORMAT = re.compile(r"(?i)HTTP[_:]Accept(?:-Encoding)?")
 EVERYTHING = re.compile(r"\^?(?:/\?)?(?:(?:\(\.[*+]\)|\.[*+])\$?|\.\??)?")
 SAME_PATH = re.compile(r"(?i)(?:http(?:s|%\d|%\{ENV:\w+\})?|%\{\w+(?::\w+)?\})://[^?]*(?:%\{REQUEST_URI\}|\$[01])")
-OWN_HOST = "://%{"
+SAME_HOST = "://%{"
 SAME_URL = re.compile(r"https://%\{(?:HTTP_HOST|SERVER_NAME)\}/?%\{REQUEST_URI\}")
 # The copy of a page in a cache's folder, and the compressed or converted copy of a file.
 COPY = re.compile(r"(?i)wp-content/(?:cache|litespeed|endurance-page-cache)/|(?:\.(?:webp|avif|gz|br)|%\{ENV:\w+\})$")
@@ -74,7 +74,7 @@ class Rewrite:
     def _classify_common_block(self, pattern: str, target: str, *, is_root: bool) -> Effect | None:
         """WordPress's permalinks, redirects to HTTPS or to the canonical host, and the rules of caches."""
         foreign = self._list_foreign_variables()
-        keeps_path = SAME_URL.fullmatch(target) or (EVERYTHING.fullmatch(pattern) and (is_root or OWN_HOST in target))
+        keeps_path = SAME_URL.fullmatch(target) or (EVERYTHING.fullmatch(pattern) and (is_root or SAME_HOST in target))
         if keeps_path and SAME_PATH.fullmatch(target.replace("\\", "")):  # cPanel writes a backslash before each sign
             # A condition such as `!^/.well-known` only exempts a path.
             picks_paths = any(OF_REQUEST.search(one.words[0]) and one.words[1][:1] != "!" for one in self.conditions)

@@ -18,6 +18,7 @@ from provisioning.target.cluster_preflight import (
     check_spanning_networks,
 )
 from provisioning.target.name_servers import check_inherited_name_servers
+from provisioning.target.releases import parse_version
 
 LOG = logging.getLogger(__name__)
 OLDEST = (8, 4)  # the first release that can import qcow2 files from a storage
@@ -56,7 +57,7 @@ class HypervisorFit:
     def _missing(self) -> Iterator[str]:
         hypervisor, environment, machines = self.context.hypervisor, self.context.environment, self.context.machines
         version = hypervisor.version()
-        if tuple(int(part) for part in version.split(".")[:2]) < OLDEST:
+        if parse_version(version) < OLDEST:
             yield f"Proxmox VE {version} is too old, 8.4 is needed: apt update && apt dist-upgrade"
         yield from self._rights()
         if "Sys.Audit" not in hypervisor.permissions(f"/nodes/{environment.hypervisor.node}"):

@@ -1,11 +1,15 @@
 """Which Kubernetes and containerd the nodes have, and whether a build can take them to the declared versions."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
 
-from clients.ssh import Shell
-from environments.model import Environment, Machine
-from provisioning.target.survey import Contents
+if TYPE_CHECKING:
+    from clients.ssh import Shell
+    from environments.model import Environment, Machine
+    from provisioning.target.survey import Contents
 
 GUIDE = "docs/versions.md"
 # The parts of a node that are upgraded. While one is, a file of its name is in `survey.UPGRADING`.
@@ -17,7 +21,7 @@ ETCD_BEFORE = {"1.34": "3.5.26", "1.37": "3.6.11"}
 
 
 def parse_version(version: str) -> tuple[int, ...]:
-    """The numbers of a version, such as v1.36.7 or 3.6.17-0, for comparisons."""
+    """The numbers of a version, such as v1.36.7 or 3.6.17-0, for comparisons; `packaging` refuses some tags."""
     return tuple(map(int, re.findall(r"\d+", version)))
 
 

@@ -12,6 +12,7 @@ from clients.ssh import HostKeyChanged, Shell, Unreachable
 from common.errors import ActionFailed
 from common.formats import explain_newer
 from common.parallel import in_parallel
+from common.scripts import read_script
 from environments.model import Environment, Machine
 from environments.roles import ROLES, Role
 from provisioning.actions.machines import REMOVED_TAG
@@ -34,45 +35,9 @@ READ_TIMEOUT_S = 30
 USAGE_TIMEOUT_S = 600  # for a directory with a million files on a hard disk
 NDB_ROLES = (Role.NDB_MANAGEMENT, Role.NDB_DATA, Role.NDB_SQL)
 DATA_ROLES = (Role.NDB_DATA, Role.NDB_SQL, Role.NFS)
-# Prints rows of a key, a tab and a value. Reads only disks, so that services need not run.
-READ = rf"""
-    row() {{ printf "%s\t%s\n" "$1" "$2"; }}
-    row hostname "$(hostname)"
-    cat {RECORD} {RESTORED} {NAS_RECORD} {MOVE_RECORD} 2>/dev/null
-    {DEFINE_WITHOUT_NAS}
-    without_nas df --local --block-size=1M --output=source,size,target |
-        sed -n "s|^\(/dev/[^ ]*\)  *|disk\t\1 |p" | sort -u
-    test -e {RULES_UNIT_FILE} && row "page cache" yes
-    test -e {UNFINISHED} && row unfinished yes
-    cd /etc/systemd/system
-    for unit in ndb_mgmd ndbmtd mysql cloudflared; do test -e $unit.service && row unit $unit; done
-    sed -n "s/.*--ndb-nodeid=\([0-9]*\).*/node id\t\1/p" ndb_mgmd.service ndbmtd.service 2>/dev/null
-    sed -n "s/^ndb-nodeid=/node id\t/p" /etc/mysql/haproof.cnf 2>/dev/null
-    systemctl is-active --quiet ndbmtd && row runs ndbmtd
-    sed "s/^/ndb\t/" /etc/mysql/ndb-config.ini 2>/dev/null
-    sed -n "s|^ *\([0-9.]*\)/[0-9]* dev .*|virtual address\t\1|p" /etc/keepalived/keepalived.conf 2>/dev/null
-    for directory in {DATA_DIRECTORY}/ndb_*_fs; do test -d $directory && row "file system" "$directory"; done
-    for directory in /var/lib/mysql/*/; do test -d $directory && row schema "$(basename $directory)"; done
-    export=$(sed -n "s/^ *Path = \(.*\);/\1/p" /etc/ganesha/ganesha.conf 2>/dev/null)
-    test "$export" || export=$(sed -n "s/^\(\/[^ ]*\) .*/\1/p" /etc/exports 2>/dev/null)
-    test -e {NAS_RECORD} && export=
-    test "$export" && row export "$export"
-    test "$export" && find "$export/wp-content/uploads" -type f -print -quit 2>/dev/null | sed "s/^/upload\t/"
-    test -e {MAINTENANCE_LOCK} && ! flock --nonblock --shared {MAINTENANCE_LOCK} true && row busy yes
-    cat /run/systemd/resolve/resolv.conf /etc/resolv.conf 2>/dev/null |
-        sed -n "/^nameserver *127\./d; s/^nameserver *\([0-9.]*\) *$/name server\t\1/p"
-    cd /etc/kubernetes 2>/dev/null || exit 0
-    dpkg-query --show kubelet 2>/dev/null | sed -n "s/^kubelet\t\([0-9]*\.[0-9]*\).*/kubelet version\t\1/p"
-    ls {UPGRADING} 2>/dev/null | sed "s/^/upgrading\t/"
-    test -e {KUBEADM_MARKER} && exit 0
-    sed -n "s|^ *server: https://\(.*\):6443|endpoint\t\1|p" kubelet.conf 2>/dev/null
-    cd manifests 2>/dev/null || exit 0
-    sed -n "s/^ *image: .*kube-apiserver:v\([0-9]*\.[0-9]*\).*/version\t\1/p" kube-apiserver.yaml 2>/dev/null
-    sed -n "s/^ *image: .*etcd:/etcd\t/p" etcd.yaml 2>/dev/null
-    sed -n "s/^ *- --cluster-cidr=/pod subnet\t/p" kube-controller-manager.yaml 2>/dev/null
-    sed -n "s/^ *- --service-cluster-ip-range=/service subnet\t/p" kube-controller-manager.yaml 2>/dev/null
-    exit 0
-"""
+_RECORDS = (RECORD, RESTORED, NAS_RECORD, MOVE_RECORD)
+_MARKERS = (RULES_UNIT_FILE, UNFINISHED, MAINTENANCE_LOCK, UPGRADING, KUBEADM_MARKER)
+READ = f"{DEFINE_WITHOUT_NAS}\n{read_script(__file__, 'survey.sh', *_RECORDS, *_MARKERS, DATA_DIRECTORY)}"
 SYSTEM_SCHEMAS = frozenset({"mysql", "ndbinfo", "performance_schema", "sys"})
 
 

@@ -30,7 +30,7 @@ def main() -> None:
     for megabytes in map(int, sys.argv[1:] or ("30", "300")):
         with TemporaryDirectory() as folder:
             write_dump(dump := Path(folder, "site.sql"), megabytes)
-            command = [sys.executable, "-m", "provisioning.backup.existing", str(dump), "editor"]
+            command = [sys.executable, "-m", "provisioning.dumps", str(dump), "editor"]
             _, status, usage = os.wait4(subprocess.Popen(command, stdout=subprocess.DEVNULL).pid, 0)
             assert status == 0
             seconds = usage.ru_utime + usage.ru_stime

@@ -3,7 +3,7 @@
 import json
 import subprocess
 import threading
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
@@ -28,13 +28,16 @@ from environments.roles import Role
 from environments.secret import SecretRef
 from lab.daemon.supervisor import ensure_ssh_key, write_key_digests
 from provisioning.actions.kubeadm import ControlPlaneInitialised, Kubeadm, NodesJoined, kubeadm_script
-from provisioning.actions.preparation import NodesPrepared, armor_key, signing_key
+from provisioning.actions.preparation import NodesPrepared, signing_key
 from provisioning.actions.sql_node import Database, DatabaseDeclared
 from provisioning.edge.connector import Connector
+from provisioning.openpgp import armor_key
 from provisioning.target.survey import KUBEADM_MARKER, Survey
+from tests.provisioning.test_package_keys import RENEWED, RENEWED_WITH_HISTORY, UNLIMITED
 from tests.support.memory_target import poll_once
 
 CANARY = "canary-5f0c"
+KEYS = (RENEWED, RENEWED_WITH_HISTORY, UNLIMITED)
 
 
 class FakeSshServer(paramiko.ServerInterface):
@@ -228,13 +231,16 @@ def test_signing_key_with_extended_expiry_date_is_accepted(key_response: mock.Mo
     """The key of Kubernetes' packages expired in 2024 and in 2026. Its file changes with each extension."""
     url = "https://repo.example.org"
     state, source = State(tmp_path), AptSource.model_validate({"url": url, "key_url": f"{url}/key"})
-    primary, signature, extended = b"\x99\x01\x00" + b"k" * 256, b"\x89\x00\x05first", b"\x89\x00\x06second"
+    first, extended, other = (b64decode(key.split("\n\n")[1].partition("\n=")[0]) for key in KEYS)
+    compressed = b"\xc8" + bytes([192, len(other) + 1 - 192, 0]) + other
     for armored in (False, True):
         for packets, accepted in (
-            (primary + signature, True),
-            (primary + extended, True),
-            (primary + signature + primary.replace(b"k", b"x"), False),  # a second key
-            (primary.replace(b"k", b"x") + signature, False),
+            (first, True),
+            (extended, True),
+            (first + other, False),  # a second key
+            (first + compressed, False),
+            (first + b"junk", False),
+            (other, False),
         ):
             key_response.content = armor_key(packets).encode() if armored else packets
             if accepted:

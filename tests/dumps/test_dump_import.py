@@ -222,9 +222,9 @@ def test_command_prints_the_dump_unless_it_has_changed_since_the_plan(tmp_path: 
 
 def test_plan_names_dumps_and_logs(tmp_path: Path) -> None:
     write_site(tmp_path, DUMP)
-    for name in ("debug.log", "old.sql.gz", "catalog.pdf"):
+    for name in ("debug.log", "old.SQL.gz", "catalog.pdf", "a.log.png"):
         (tmp_path / "wp-content" / name).touch()
-    remark = "copy dumps and logs, which visitors cannot download: wp-content/debug.log, wp-content/old.sql.gz"
+    remark = "copy dumps and logs, which visitors cannot download: wp-content/debug.log, wp-content/old.SQL.gz"
     assert remark in read_site_folder(ENVIRONMENT, tmp_path).remarks
 
 

@@ -58,7 +58,7 @@ from lab.edge.store import Store
 from lab.edge.tunnel import PURPOSE_HEADER, Connection, NoConnector, Tunnels, request_headers
 from lab.mirror import versions
 from provisioning.action import Action, OnlyForUser
-from provisioning.edge.forms import FormsClosed, FormsOpened, list_guards
+from provisioning.edge.forms import FormsClosed, FormsOpened, list_protecting_applications
 from provisioning.edge.publish import (
     CLOSING_RULE,
     XMLRPC_RULE,
@@ -66,7 +66,7 @@ from provisioning.edge.publish import (
     TunnelDeclared,
     build_ingress_rules,
     build_people_policy,
-    find_own_record,
+    find_host_record,
     load_suite_token,
 )
 from provisioning.removal import list_removals
@@ -252,12 +252,12 @@ def test_host_of_another_tunnel_is_rejected_without_changes(edge: LiveEdge, acco
 def test_host_with_an_address_record_is_rejected(account: Account) -> None:
     record = clients.cloudflare.Record("1", "A", "203.0.113.9", proxied=False)
     with pytest.raises(ActionFailed, match=r"the record A 203.0.113.9; nothing was changed"):
-        find_own_record(account.environment, [record], [])
+        find_host_record(account.environment, [record], [])
 
 
 def test_host_of_a_deleted_tunnel_is_reused(account: Account) -> None:
     record = clients.cloudflare.Record("1", "CNAME", "gone.cfargotunnel.com", proxied=True)
-    assert find_own_record(account.environment, [record], []) == record
+    assert find_host_record(account.environment, [record], []) == record
 
 
 @pytest.mark.parametrize(
@@ -912,7 +912,7 @@ def test_public_forms_are_opened_and_closed_for_each_host(edge: LiveEdge, state:
         actions = FormsClosed(account), AccessDeclared(account, state), FormsOpened(account)
         changes = converge(*actions)
         assert converge(*actions) == []
-        assert [guard.name for guard in list_guards(account)] == ["haproof-lab administration"]
+        assert [guard.name for guard in list_protecting_applications(account)] == ["haproof-lab administration"]
         return changes, [each.name.split()[-1] for each in account.applications() if "forms" in each.name]
 
     assert not Environment.model_validate(tomllib.loads(find_environment("seed").read_text())).public_side.public_forms

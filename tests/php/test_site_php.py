@@ -139,13 +139,6 @@ def test_only_config_maps_without_a_replica_set_are_deleted():
     assert [call.args[0] for call in cluster.core.delete_namespaced_config_map.call_args_list] == ["old"]
 
 
-def test_dumps_and_logs_of_a_site_are_listed(tmp_path):
-    (tmp_path / "wp-content/uploads").mkdir(parents=True)
-    for name in ("old.sql", "wp-content/debug.log", "wp-content/uploads/A.SQL.gz", "wp-content/uploads/a.log.png"):
-        (tmp_path / name).touch()
-    assert php.list_refused_files(tmp_path) == ["wp-content/debug.log", "wp-content/uploads/A.SQL.gz"]
-
-
 @pytest.mark.parametrize(
     ("script", "url", "is_sent"),
     [

@@ -435,7 +435,8 @@ def test_page_that_lists_posts_is_not_opened(environment: Environment) -> None:
         INSERT INTO wp_posts VALUES (2, 'publish', 'page', '2'), (3, 'publish', 'page', '3');
         INSERT INTO wp_options VALUES ('page_on_front', '2'), ('page_for_posts', '3');
     """)
-    query = create_open_script(environment).split('-e "')[1].partition('"')[0]
+    script = f'mysql() {{ shift 7; echo "$1;" >&2; }}\n{create_open_script(environment)}'
+    query = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True).stderr.partition(";")[0]
     assert database.execute(query).fetchall() == [(2,), (1,)]
 
 

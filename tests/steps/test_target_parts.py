@@ -38,7 +38,7 @@ from lab.nfs.rpc import parse_results, read_record
 from lab.nfs.xdr import Reader, Writer
 from provisioning.actions import updates
 from provisioning.actions.ndb import MemberState, NdbCluster, has_joined, parse_show
-from provisioning.actions.preparation import armor_key, create_node_job, ndb_members
+from provisioning.actions.preparation import create_node_job, ndb_members
 from provisioning.actions.site import (
     SiteRunning,
     create_manifests,
@@ -49,6 +49,7 @@ from provisioning.actions.site import (
 from provisioning.actions.sql_node import Database, quote_schema, quote_sql
 from provisioning.actions.updates import pending_updates
 from provisioning.edge.connector import render_token_file
+from provisioning.openpgp import armor_key
 from provisioning.target.survey import node_ids
 from steps.cluster.pods import Pod
 from steps.site import administration, public_host, storage, wordpress

@@ -19,7 +19,7 @@ from environments.roles import Role
 from lab import edge
 from lab.paths import Paths
 from provisioning.edge.connector import UNIT
-from provisioning.edge.forms import list_guards
+from provisioning.edge.forms import list_protecting_applications
 from provisioning.edge.publish import (
     CLOSING_RULE,
     CONNECTED_TIMEOUT_S,
@@ -45,7 +45,7 @@ def change_application(change: Callable[[Application], Application]) -> TargetCh
     @contextmanager
     def apply(harness: MutationHarness) -> Iterator[None]:
         account = Account(harness.environment)
-        (application,) = list_guards(account)
+        (application,) = list_protecting_applications(account)
         try:
             account.set_application(change(application))
             yield
