@@ -53,7 +53,7 @@ INSTALLED = {
 }
 NOT_INSTALLED = {
     "installed for a NAS only": "rsync",
-    "a function of `provisioning.nas.jobs`": "without_nas",
+    "functions of `provisioning.nas.jobs` and `.mounts`": "without_nas problem",
     "Debian's packages of the priorities required and important": """
         apt-cache apt-get apt-mark awk base64 basename bash blkid blockdev cat chmod chown cmp cp cut date dd df dirname
         dpkg dpkg-query du e2fsck e2label env fallocate find findmnt flock getent grep gzip head hostname id install
