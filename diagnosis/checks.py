@@ -16,13 +16,13 @@ import requests
 from chaos.faults.journal import Journal, PendingHeal
 from chaos.faults.marks import read_marks
 from clients.cloudflare import PROTECTED, Account
-from clients.local_state import LockHolder
 from clients.proxmox import HypervisorError
 from clients.public import PublicHost, redirects_to_login
 from clients.ssh import HostKeyChanged, Unreachable
 from common import background
 from common.errors import ActionFailed
 from common.quotes import select_errors
+from common.scripts import read_script
 from common.timeouts import is_timeout
 from diagnosis.answer import conclude, knows_cause, lacks_required_machines
 from diagnosis.cause import API_SERVER, CRASHING, ETCD, MASKED, Checks, Conclusion, Findings, MachineReport, Trace
@@ -73,16 +73,10 @@ def list_units(environment: Environment, role: Role) -> tuple[tuple[str, ...], .
 
 def build_report_script(environment: Environment, machine: Machine) -> str:
     """A script that prints the state of a machine's services, their errors, its listening ports and free disk space."""
-    units = " ".join(chain.from_iterable(list_units(environment, machine.role)))
-    # cloudflared keeps running when it cannot do its work.
-    is_well = "false" if machine.role is Role.TUNNEL else "systemctl is-active -q $unit"
-    journal = "journalctl -u $unit -n 30 --since -10min --no-pager -q -o cat"
+    journals = "all" if machine.role is Role.TUNNEL else ""  # cloudflared keeps running when it cannot do its work
+    services = read_script(__file__, "services.sh", journals, *chain(*list_units(environment, machine.role)))
     stall = f"; {build_stall_script(DATA_DIRECTORY)}" if machine.role is Role.NDB_DATA else ""
-    return (
-        f"systemctl show -p LoadState -p ActiveState -p SubState -- {units}; ss -Hltn; "
-        f'for unit in {units}; do {is_well} || {journal} | sed "s/^/journal $unit /"; done; '
-        f"{build_disk_script(environment, machine)}{stall}"
-    )
+    return f"{services}{build_disk_script(environment, machine)}{stall}"
 
 
 def parse_machine_report(environment: Environment, role: Role, output: str) -> MachineReport:
@@ -168,9 +162,9 @@ def _create_checks(session: Session, env: str, timeout_s: float) -> Mapping[str,
     checks: dict[str, Callable[[], object]] = {
         **{name: partial(run_check, check) for name, check in target.create_checks().items()},
         TRACE: Tracer(target, env, timeout_s).trace,
-        HYPERVISOR: partial(_read_placement, target),
-        LOCK: partial(_read_lock_holder, brief),
-        MARKS: partial(_read_marked_faults, brief, target),
+        HYPERVISOR: partial(_ask_hypervisor, lambda: Placement(target.power(), target.hosts()), Placement({}, {})),
+        LOCK: partial(_ask_hypervisor, lambda: read_holder(environment, brief.hypervisor)),
+        MARKS: partial(_ask_hypervisor, partial(_read_marked_faults, brief, target), ()),
         **{_name_report(m): partial(_read_machine_report, brief, m) for m in environment.machines},
     }
     if environment.page_cache:
@@ -234,27 +228,17 @@ def _name_some(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def _read_placement(target: TargetState) -> Placement:
+def _ask_hypervisor(read: Callable[[], object], fallback: object = None) -> object:
+    """What `read` returns; `fallback` if the hypervisor does not respond."""
     try:
-        return Placement(target.power(), target.hosts())
+        return read()
     except HypervisorError:
-        return Placement({}, {})
-
-
-def _read_lock_holder(session: Session) -> LockHolder | None:
-    """The run that has locked the target, on any machine."""
-    try:
-        return read_holder(session.environment, session.hypervisor)
-    except HypervisorError:
-        return None
+        return fallback
 
 
 def _read_marked_faults(session: Session, target: TargetState) -> list[PendingHeal]:
-    try:
-        marks = read_marks(session, target.listing.result() if target.listing else None)
-        return [fault for mark in marks for fault in mark.line.faults]
-    except HypervisorError:
-        return []
+    marks = read_marks(session, target.listing.result() if target.listing else None)
+    return [fault for mark in marks for fault in mark.line.faults]
 
 
 def _read_machine_report(session: Session, machine: Machine) -> MachineReport | None:

@@ -8,6 +8,7 @@ from pymysql.constants import ER
 
 from clients.mysql_settings import QUERY, READ_CONFIGURED, ChangedSetting, list_changed
 from common.quotes import group_by_kind, select_errors, shorten
+from common.scripts import read_script
 from diagnosis.cause import Cause
 from diagnosis.replicas import Probe
 from environments.model import Environment, Machine
@@ -32,17 +33,6 @@ SELECT 'table', IFNULL(parent_fq_name, fq_name),
 """
 # Every client occupies root's free connection until MySQL has refused it, so visitors make some attempts fail.
 ATTEMPTS_MAX = 50
-RUN_QUERIES = f"""
-sql=$(cat); exec 3>&1
-for _ in $(seq {ATTEMPTS_MAX}); do
-    error=$(printf %s "$sql" | timeout {QUERIES_TIMEOUT_S} {MYSQL_COMMAND} --force --unbuffered 2>&1 >&3) && break
-    case $error in
-    *"ERROR {ER.CON_COUNT_ERROR} "*) error="root cannot connect either: $error"; sleep 0.02 ;;
-    *) error=$(printf '%s\\n' "$error"; journalctl -u mysql -n 20 --since -10min --no-pager -q -o cat); break ;;
-    esac
-done
-printf %s "$error" >&2
-"""
 
 
 @dataclass(frozen=True)
@@ -74,9 +64,9 @@ class Server:
 
 def read_server(database: Database) -> Server | None:
     """The state of an SQL node; None if the site uses another one. Raises Unreachable."""
-    script = (
-        f"ip -o address | grep -qF ' {database.address}/' || exit 9; {RUN_QUERIES}{READ_CONFIGURED} 2> /dev/null; true"
-    )
+    limits = (ATTEMPTS_MAX, QUERIES_TIMEOUT_S)
+    script = read_script(__file__, "database.sh", database.address, *limits, *MYSQL_COMMAND.split())
+    script += f"{READ_CONFIGURED} 2> /dev/null; true"
     result = database.shell.run(database.machine, script, stdin=QUERY + QUERIES)
     return None if result.exit_code == 9 else parse_server(database.machine, result.stdout, result.stderr)
 

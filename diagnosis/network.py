@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from common.quotes import group_by_kind, shorten
+from common.scripts import read_script
 from diagnosis.cause import Cause
 from diagnosis.replicas import Replica
 from environments.model import Environment, Machine
@@ -13,14 +14,6 @@ from provisioning.target import manual
 
 CONNECT_TIMEOUT_S = 4  # with the start of bash on a busy node, and two repeated packets
 RULES_MAX = 3  # that are quoted of each node
-# Rules that drop packets, without those of Kubernetes, its network plugin and a build.
-FILTERS = r"""
-nft list ruleset 2> /dev/null | awk '/^table/ {table = $3} /^\tchain/ {chain = $2}
-    /drop|reject/ && chain !~ /^(KUBE|FLANNEL|CNI)/ && table !~ /^haproof_(page_cache|speaker)$/ {
-        print "rule table " table ", chain " chain ":", $0}'
-iptables-legacy-save -t filter 2> /dev/null | grep -E 'DROP|REJECT' | grep -vE 'KUBE|FLANNEL|CNI' | sed 's/^/rule /'
-ip -brief link show flannel.1 2>&1 | grep -v ',UP' | sed 's/^/rule /'
-"""
 
 
 @dataclass(frozen=True)
@@ -37,14 +30,13 @@ class NodeNetwork:
 
 def read_node(session: Session, node: Machine, replicas: Sequence[Replica]) -> NodeNetwork:
     """Connect to each replica from `node`; raises Unreachable."""
-    connect = f"timeout {CONNECT_TIMEOUT_S} bash -c"
-    lines = [f"{connect} ': < /dev/tcp/{one.address}/80' || echo unreached {one.node} &" for one in replicas]
-    lines += [f"sysctl {' '.join(SYSCTLS)} | sed 's/^/setting /'", FILTERS, "wait"]
-    return parse_node(session.shell.run(node, "\n".join(lines)).stdout)
+    places = (f"{replica.node}={replica.address}" for replica in replicas)
+    script = read_script(__file__, "network.sh", CONNECT_TIMEOUT_S, " ".join(SYSCTLS), *places)
+    return parse_node(session.shell.run(node, script).stdout)
 
 
 def parse_node(output: str) -> NodeNetwork:
-    """Parse the output of the script in `read_node`."""
+    """Parse the output of network.sh."""
     rows = group_by_kind(output.splitlines())
     return NodeNetwork(
         {name: value for name, _, value in (row.partition(" = ") for row in rows.get("setting", ()))},

@@ -12,6 +12,7 @@ from typing import Any
 from clients.wordpress import summarize_page
 from common.page import explain_incomplete_page
 from common.quotes import group_by_kind
+from common.scripts import read_script
 from environments.layout import LABELS, NAMESPACE
 from environments.model import Environment, Machine
 from health.part_state import HEALTHY_STATE, Kind, PartState
@@ -100,7 +101,7 @@ def build_script(environment: Environment, limit_s: float) -> str:
         "PAGE_PHP": read_code(FOLDER / "page.php"),
     }
     lines = [f"{name}={shlex.quote(value)}" for name, value in variables.items()]
-    return "\n".join([*lines, (FOLDER / "replicas.sh").read_text()])
+    return "\n".join([*lines, read_script(__file__, "replicas.sh")])
 
 
 def parse_replicas(node: str, output: str) -> list[Replica]:

@@ -1,4 +1,4 @@
-# shellcheck shell=sh disable=SC2086
+# shellcheck shell=sh
 # Prints what each replica on this worker does with the requests of a visitor and an editor.
 # Variables: SELECTION (of Pods, for crictl), HOSTS, VIP, LIMIT_S and RETRY_S (of requests), ROOT, EDITOR_PHP, PAGE_PHP.
 # It asks the container runtime, so that it works while the Kubernetes API is down.
@@ -31,7 +31,9 @@ request() {
     return $is_well
 }
 
-for pod in $(crictl pods --quiet --state ready $SELECTION); do
+# shellcheck disable=SC2086 # several options
+pods=$(crictl pods --quiet --state ready $SELECTION < /dev/null)
+for pod in $pods; do
     identity=$(crictl inspectp -o go-template --template '{{.status.metadata.name}} {{.status.network.ip}}' "$pod")
     address=${identity#* } container=$(crictl ps --quiet --pod "$pod" --name '^wordpress$')
     echo "replica $identity"

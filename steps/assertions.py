@@ -1,6 +1,11 @@
 """Assertions over several machines or workloads: the message lists every failure with the name it belongs to."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+
+from common.parallel import in_parallel
+from common.poll import DeadlineExceeded
+from environments.model import Machine
 
 
 def assert_no_failures(failures: Mapping[str, Sequence[str]]) -> None:
@@ -13,6 +18,22 @@ def assert_no_failures(failures: Mapping[str, Sequence[str]]) -> None:
     message = "; ".join(f"{name}: {line}" for name, lines in failures.items() for line in lines)
     if message:
         raise AssertionError(message)
+
+
+def assert_in_parallel(machines: Sequence[Machine], check: Callable[[Machine], list[str]]) -> None:
+    """Run `check` for all machines at once, and raise AssertionError with the failures that it returns."""
+    failures: dict[str, list[str]] = {machine.name: [] for machine in machines}
+    in_parallel(machines, lambda machine: failures.update({machine.name: check(machine)}))
+    assert_no_failures(failures)
+
+
+@contextmanager
+def expecting(what: str) -> Iterator[None]:
+    """Raise AssertionError with the last state if a wait in the block times out."""
+    try:
+        yield
+    except DeadlineExceeded as error:
+        raise AssertionError(f"expected {what}, found {error.last_state}") from error
 
 
 def failure_unless(holds: bool, failure: str) -> list[str]:

@@ -7,13 +7,13 @@ from typing import Any
 from pytest_bdd import then
 
 from clients.proxmox import ProxmoxClient
-from common.parallel import in_parallel
 from common.quotes import group_by_kind
+from common.scripts import read_script
 from environments.model import Machine
 from provisioning.actions.ndb import NdbCluster
 from provisioning.actions.sql_node import Database
 from provisioning.session import Session
-from steps.assertions import assert_no_failures
+from steps.assertions import assert_in_parallel, assert_no_failures
 from steps.machines import DISK
 from steps.site.database import read_parameter
 
@@ -26,21 +26,7 @@ UNSAFE_PARAMETERS = {
     "ODirectSyncFlag": "it does not flush its redo log",
     "StartPartitionedTimeout": "after a power cut, it may start alone with older data",
 }
-# /proc/mounts leaves out the options that a file system of ext4 has as its own defaults.
-READ_SETTINGS = """\
-sed 's/^/now /' /proc/mounts || exit
-sed -n 's/^[[:space:]]*\\([^#[:space:]]\\)/boot \\1/p' /etc/fstab
-sed 's/^/export /' /var/lib/nfs/etab
-findmnt --raw --noheadings --types ext3,ext4 --options rw --output MAJ:MIN,TARGET | while read -r number target; do
-    name=$(basename "$(readlink /sys/dev/block/$number)")
-    grep -qsx nobarrier "/proc/fs/ext4/$name/options" && echo "now $name $target ext4 nobarrier"
-done
-for disk in /sys/block/*; do
-    grep -qsx 'write through' $disk/queue/write_cache &&
-        grep -qs '^write back' $disk/cache_type $disk/device/scsi_disk/*/cache_type && echo "unflushed ${disk##*/}"
-done
-true
-"""
+READ_SETTINGS = read_script(__file__, "flushes.sh")
 
 
 def check_drives(config: Mapping[str, Any]) -> list[str]:
@@ -84,13 +70,7 @@ def drives_flush(machines: tuple[Machine, ...], hypervisor: ProxmoxClient) -> No
 @then("the file systems and exports of each of them send flushes")
 def guests_flush(machines: tuple[Machine, ...], target: Session) -> None:
     """Reads the guests."""
-    failures: dict[str, list[str]] = {}
-
-    def read(machine: Machine) -> None:
-        failures[machine.name] = check_guest(target.shell.check(machine, READ_SETTINGS, timeout_s=30))
-
-    in_parallel(machines, read)
-    assert_no_failures(failures)
+    assert_in_parallel(machines, lambda one: check_guest(target.shell.check(one, READ_SETTINGS, timeout_s=30)))
 
 
 @then("no setting of a data node defeats its checkpoints")

@@ -11,6 +11,7 @@ from pytest_bdd import given, parsers, then, when
 from clients.proxmox import ProxmoxClient, Vm, parse_cards, select_own_vms
 from clients.ssh import Unreachable
 from common.parallel import in_parallel
+from common.scripts import read_script
 from common.verdict import NotApplicable
 from environments.model import Environment, Machine
 from environments.roles import Role
@@ -21,7 +22,7 @@ from provisioning.nas.jobs import DEFINE_WITHOUT_NAS
 from provisioning.nodes.texts import MOUNT_DISKS
 from provisioning.session import Session
 from provisioning.target.edits import declared_addresses, format_addresses, given_addresses
-from steps.assertions import assert_no_failures, failure_unless
+from steps.assertions import assert_in_parallel, assert_no_failures, failure_unless
 from steps.guests import Guests, read_addresses
 
 GROUPS: Mapping[str, tuple[Role, ...]] = {
@@ -35,24 +36,6 @@ GROUPS: Mapping[str, tuple[Role, ...]] = {
 CPU_UNITS = 100  # the default of cpuunits in qm(1) with cgroup v2, which Proxmox VE uses since 7.0
 DISK = re.compile(r"(scsi|virtio|sata|ide)\d+$")
 NO_ANSWER = re.compile(r"timed out|no route|unreachable", re.IGNORECASE)  # errors of bash
-# Opens a connection to port 22 of each address. A refused connection is an answer too; bash prints the error.
-CONNECT_SCRIPT = """\
-for address in {addresses}; do
-    (error=$(timeout 2 bash -c "exec 3<>/dev/tcp/$address/22" 2>&1); echo "$address exit $? $error" | head -1) &
-done
-wait
-"""
-
-# Prints for each directory the size in bytes of the file system mounted there, if any, and whether boot mounts it too:
-# by the script MOUNT_DISKS of the service haproof-disks, or by fstab.
-READ_DISKS = f"""\
-{DEFINE_WITHOUT_NAS.replace("{", "{{").replace("}", "}}")}
-for directory in {{directories}}; do
-    systemctl is-enabled --quiet haproof-disks && grep -qs "^mount_disk .* $directory$" {MOUNT_DISKS} && boot=yes ||
-        findmnt --fstab --mountpoint $directory > /dev/null && boot=yes || boot=no
-    echo $directory $(without_nas findmnt --noheadings --bytes --output SIZE --mountpoint $directory) $boot
-done
-"""
 
 
 def check_vm(machine: Machine, vms: Mapping[int, Vm]) -> list[str]:
@@ -171,7 +154,7 @@ def each_has_its_shape(machines: tuple[Machine, ...], hypervisor: ProxmoxClient)
 
 
 def check_disks(machine: Machine, output: str) -> list[str]:
-    """Failures for declared disks that are not mounted, too small, or not mounted at boot; see `READ_DISKS`."""
+    """Failures for declared disks that are not mounted, too small, or not mounted at boot; see disks.sh."""
     seen = {row[0]: row[1:] for line in output.splitlines() if (row := line.split())}
     failures = []
     for directory, gib in machine.disks_gib.items():
@@ -196,15 +179,12 @@ def select_machines_with_disks(machines: tuple[Machine, ...]) -> list[Machine]:
 @then("each of them has its declared disks, now and at the next boot")
 def each_has_its_disks(machines: tuple[Machine, ...], target: Session) -> None:
     """Reads the mounts of the guests. Does not apply if no machine declares such a disk."""
-    declaring = select_machines_with_disks(machines)
-    failures: dict[str, list[str]] = {}
 
-    def read(machine: Machine) -> None:
-        script = READ_DISKS.format(directories=" ".join(machine.disks_gib))
-        failures[machine.name] = check_disks(machine, target.shell.check(machine, script, timeout_s=30))
+    def check(machine: Machine) -> list[str]:
+        script = f"{DEFINE_WITHOUT_NAS}\n{read_script(__file__, 'disks.sh', MOUNT_DISKS, *machine.disks_gib)}"
+        return check_disks(machine, target.shell.check(machine, script, timeout_s=30))
 
-    in_parallel(declaring, read)
-    assert_no_failures(failures)
+    assert_in_parallel(select_machines_with_disks(machines), check)
 
 
 @then("each of them starts with the hypervisor")
@@ -337,7 +317,7 @@ def connect_to_other_networks(
 
     def call(machine: Machine) -> None:
         names = {str(environment.address(other)): other.name for other in destinations[machine.name]}
-        script = CONNECT_SCRIPT.format(addresses=" ".join(names))
+        script = read_script(__file__, "isolation.sh", *names)
         rows = (line.partition(" ") for line in target.shell.check(machine, script, timeout_s=60).splitlines())
         answers = {names[address]: result for address, _, result in rows}
         # No output means that the call was not made: that does not prove isolation.

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 from pytest_bdd import then
 
+from common.scripts import read_script
 from environments.model import Machine
 from steps.assertions import assert_no_failures
 from steps.guests import Guests
@@ -14,28 +15,7 @@ from steps.guests import Guests
 # kubelet renews its own certificate at least 36 days before it expires, and the timer haproof-certificates renews those
 # of kubeadm every quarter.
 DAYS_MIN = 30
-# Prints when each certificate expires: those of kubeadm and etcd, the client certificates in kubeconfig files, and the
-# one that kubelet renews. Not kubelet's serving certificate: it is self-signed, and the API server does not verify it.
-END_DATES = """\
-cd /etc/kubernetes
-for file in pki/*.crt pki/etcd/*.crt /var/lib/kubelet/pki/kubelet-client-current.pem; do
-    test ! -e $file || echo "$file: $(openssl x509 -noout -enddate -in $file 2>&1 | head -1)"
-done
-for file in *.conf; do
-    data=$(sed -n 's/.*client-certificate-data: //p' $file)
-    test -z "$data" || echo "$file: $(echo $data | base64 -d | openssl x509 -noout -enddate 2>&1 | head -1)"
-done
-"""
-# Prints each kubeconfig file that is newer than the process that uses it. These two programs load their certificate
-# only when they start (kubernetes.io, Certificate Management with kubeadm).
-OUTDATED = """\
-for name in controller-manager scheduler; do
-    pid=$(pidof kube-$name) || continue
-    # ps shows whole seconds, and kubeadm starts them in the second in which it writes the files.
-    started=$(date -d "$(ps -o lstart= -p $pid)" +%s)
-    find /etc/kubernetes/$name.conf -newermt "@$((started + 2))"
-done
-"""
+END_DATES, OUTDATED = read_script(__file__, "end_dates.sh"), read_script(__file__, "outdated.sh")
 
 
 def check_expiry(end_dates: str, now_s: float) -> list[str]:

@@ -13,7 +13,7 @@ from clients.proxmox import ProxmoxClient, select_own_vms
 from clients.reachability import is_responding
 from clients.ssh import Shell
 from common.errors import ActionFailed
-from common.poll import DeadlineExceeded, NotYet, poll
+from common.poll import NotYet, poll
 from common.verdict import NotTested
 from environments.model import Environment, Machine
 from environments.roles import Role
@@ -25,6 +25,7 @@ from provisioning.actions.package_keys import PackageKeysChecked
 from provisioning.actions.preparation import NodesPrepared
 from provisioning.session import Session
 from provisioning.target.survey import Survey
+from steps.assertions import expecting
 from steps.cluster.cluster import each_takes_pods, list_unready_nodes
 
 READY_TIMEOUT_S = 120
@@ -150,7 +151,5 @@ def one_more_is_ready(extra_worker: Machine, cluster: Cluster) -> None:
             raise NotYet(str(error)) from error
         return True
 
-    try:
+    with expecting(f"{name} to be Ready and take Pods"):
         poll(f"{name} is Ready", ready, timeout_s=READY_TIMEOUT_S, interval_s=1)
-    except DeadlineExceeded as error:
-        raise AssertionError(f"expected {name} to be Ready and take Pods, found {error.last_state}") from error

@@ -13,7 +13,7 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable
 from environments.model import AddressRange, Environment
 from environments.roles import Role
-from steps.assertions import assert_no_failures, failure_unless
+from steps.assertions import assert_no_failures, expecting, failure_unless
 from steps.cluster.namespaces import Namespaces
 from steps.cluster.pods import PORT, Pod, build_web_server, retry_until, run_in_pods, wait_for_pods
 
@@ -37,10 +37,7 @@ def wait_for_addresses(core: client.CoreV1Api, namespace: str) -> dict[str, IPv4
     """Like `list_addresses`, but waits until every Service has an address; returns incomplete results on a timeout."""
 
     def all_assigned() -> bool:
-        found = list_addresses(core, namespace)
-        if missing := sorted(name for name, address in found.items() if address is None):
-            raise NotYet(f"no address for {', '.join(missing)}")
-        return True
+        return None not in list_addresses(core, namespace).values()
 
     with suppress(DeadlineExceeded):
         poll("addresses for Services", all_assigned, timeout_s=ADDRESS_TIMEOUT_S, interval_s=0.2)
@@ -58,11 +55,11 @@ def list_holders(core: client.CoreV1Api, pool: AddressRange) -> dict[str, IPv4Ad
 
 
 def list_reserved(environment: Environment) -> set[IPv4Address]:
-    """The addresses of MetalLB's range that no Service may get: page caches have the site's."""
+    """With a page cache, the site's VIP belongs to the caches, so no Service may get it."""
     return {environment.wordpress.vip} if environment.page_cache else set()
 
 
-def check_not_reserved(environment: Environment, addresses: Mapping[str, IPv4Address | None]) -> None:
+def assert_not_reserved(environment: Environment, addresses: Mapping[str, IPv4Address | None]) -> None:
     """Raise AssertionError if a Service has the address of the page caches."""
     for name, address in addresses.items():
         assert address not in list_reserved(environment), (
@@ -117,7 +114,7 @@ def published_service(namespace: str, environment: Environment, cluster: Cluster
         "spec": {"replicas": count, "selector": {"matchLabels": {"app": "web"}}, "template": template},
     }
     cluster.apps.create_namespaced_deployment(namespace, deployment, _request_timeout=REQUEST_TIMEOUT_S)
-    # If MetalLB's pool had the address of the page caches, this Service could get it, and take their visitors.
+    # A LoadBalancer could get the VIP of the page caches from a wrong pool, and would then take their visitors.
     create_services(cluster.core, namespace, "web", kind="ClusterIP" if environment.page_cache else "LoadBalancer")
     return wait_for_pods(cluster.core, namespace, count)
 
@@ -133,19 +130,19 @@ def full_pool(
     taken = set(list_holders(cluster.core, pool).values()) | list_reserved(environment)
     create_services(cluster.core, namespace, *(f"holder-{index:03d}" for index in range(len(pool) - len(taken))))
     created = wait_for_addresses(cluster.core, namespace)
-    if short := [name for name, address in created.items() if address is None]:
-        raise DeadlineExceeded("a full pool", ADDRESS_TIMEOUT_S, f"no address for {', '.join(short)}")
+    if without_address := [name for name, address in created.items() if address is None]:
+        raise DeadlineExceeded("a full pool", ADDRESS_TIMEOUT_S, f"no address for {', '.join(without_address)}")
     return list_holders(cluster.core, pool)
 
 
 @when("a Service of type LoadBalancer is made")
-def make_one(namespace: str, cluster: Cluster) -> None:
+def create_one_service(namespace: str, cluster: Cluster) -> None:
     """In the scenario's namespace."""
     create_services(cluster.core, namespace, "one")
 
 
 @when("two Services of type LoadBalancer are made")
-def make_two(namespace: str, cluster: Cluster) -> None:
+def create_two_services(namespace: str, cluster: Cluster) -> None:
     """In the scenario's namespace."""
     create_services(cluster.core, namespace, "one", "two")
 
@@ -155,7 +152,7 @@ def make_two(namespace: str, cluster: Cluster) -> None:
 def all_get_addresses(namespace: str, environment: Environment, cluster: Cluster) -> None:
     """Waits a while for the addresses. Does not apply if the pool has too few for this scenario."""
     pool, found = environment.metallb.range, wait_for_addresses(cluster.core, namespace)
-    check_not_reserved(environment, found)
+    assert_not_reserved(environment, found)
     reserved = list_reserved(environment)
     if None in found.values() and len({*list_holders(cluster.core, pool).values(), *reserved}) == len(pool):
         raise NotApplicable(f"all addresses of the pool {pool} are taken")
@@ -178,10 +175,8 @@ def allocation_failed(namespace: str, cluster: Cluster) -> None:
             raise NotYet(", ".join(str(event.reason) for event in events) or "no event")
         return True
 
-    try:
+    with expecting("an event AllocationFailed"):
         poll("event AllocationFailed", failed, timeout_s=ADDRESS_TIMEOUT_S, interval_s=0.2)
-    except DeadlineExceeded as error:
-        raise AssertionError(f"expected an event AllocationFailed, found {error.last_state}") from error
 
 
 @then("the other Services keep their addresses")

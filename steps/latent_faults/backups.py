@@ -9,6 +9,7 @@ from pytest_bdd import given, then
 from certificate.outlook import Outlook
 from clients.proxmox import select_own_vms
 from common.quotes import select_errors
+from common.scripts import read_script
 from common.verdict import NotApplicable, NotTested
 from environments import backup_place
 from environments.model import Backup, Environment, MachineBackups
@@ -20,13 +21,7 @@ from provisioning.session import Session
 from provisioning.target import manual
 from steps.assertions import assert_no_failures, failure_unless
 
-# Prints when the last good backup ended, or 0. If the last backup failed, also prints `failed` and its output.
-READ_LAST = f"""
-stat -c %Y {DONE} 2> /dev/null || echo 0
-systemctl is-failed -q {UNIT}.service || exit 0
-echo failed
-journalctl --no-pager -q -o cat -n 20 _SYSTEMD_INVOCATION_ID=$(systemctl show -p InvocationID --value {UNIT}.service)
-"""
+READ_LAST = read_script(__file__, "last_backup.sh", DONE, UNIT)
 MACHINES_LATE_MAX = timedelta(days=1)  # a job saves one machine after another
 
 

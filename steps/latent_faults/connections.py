@@ -6,13 +6,13 @@ from typing import NamedTuple
 
 from pytest_bdd import then
 
-from common.parallel import in_parallel
+from common.scripts import read_script
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.nodes.job import SPEAKER_PORT
 from provisioning.page_cache.layout import NODE_PORT
 from provisioning.session import Session
-from steps.assertions import assert_no_failures
+from steps.assertions import assert_in_parallel
 
 NODES, NDB_CLIENTS = (Role.CONTROL_PLANE, Role.WORKER), (Role.NDB_DATA, Role.NDB_SQL)
 # The roles of the clients, and the role, the TCP port and the name of the server.
@@ -26,11 +26,6 @@ NEEDED = (
     ((*NDB_CLIENTS, Role.NDB_MANAGEMENT), Role.NDB_MANAGEMENT, 1186, "NDB's management server"),
     (NDB_CLIENTS, Role.NDB_DATA, 11860, "NDB's data node"),
 )
-# `connect ADDRESS PORT` prints address, port and error if two attempts fail: on a busy machine, one may time out.
-CONNECT = """
-attempt() { said=$(LC_ALL=C timeout 5 bash -c ": < /dev/tcp/$1/$2" 2>&1); }
-connect() { attempt "$@" || attempt "$@" || { said=${said##*: }; echo "$1:$2 ${said:-no response}"; }; }
-"""
 
 
 class Connection(NamedTuple):
@@ -63,7 +58,7 @@ def _find_address(environment: Environment, client: Machine, server: Machine) ->
 
 def open_connections(target: Session, client: Machine, connections: Sequence[Connection]) -> list[str]:
     """A failure for each connection that `client` cannot open. No data are sent. Raises ActionFailed."""
-    script = "\n".join([CONNECT, *(f"connect {one.address} {one.port} &" for one in connections), "wait"])
+    script = read_script(__file__, "connections.sh", *(f"{one.address}:{one.port}" for one in connections))
     errors = dict(line.split(" ", 1) for line in target.shell.check(client, script, timeout_s=60).splitlines())
     return [
         f"expected a new connection to {one.server} ({where}), found: {errors[where].lower()}"
@@ -75,11 +70,9 @@ def open_connections(target: Session, client: Machine, connections: Sequence[Con
 @then("each of them can open the connections that it needs after a restart")
 def connections_can_be_opened(machines: tuple[Machine, ...], target: Session) -> None:
     """Connects from the machine itself, so the connection passes every firewall on the path."""
-    failures: dict[str, list[str]] = {machine.name: [] for machine in machines}
 
-    def check(machine: Machine) -> None:
-        if connections := list(list_connections(target.environment, machine)):
-            failures[machine.name] = open_connections(target, machine, connections)
+    def check(machine: Machine) -> list[str]:
+        connections = list(list_connections(target.environment, machine))
+        return open_connections(target, machine, connections) if connections else []
 
-    in_parallel(machines, check)
-    assert_no_failures(failures)
+    assert_in_parallel(machines, check)

@@ -11,49 +11,28 @@ from pytest_bdd import then
 from certificate.outlook import Outlook
 from common.parallel import in_parallel
 from common.quotes import select_errors
+from common.scripts import read_script
 from diagnosis.checks import list_units
 from environments.model import Environment, Machine
 from environments.roles import Role
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.nas.jobs import RUN_ON_FILES
 from provisioning.session import Session
-from steps.assertions import assert_no_failures
-from steps.latent_faults.units import READ_UNITS, Unit, parse_units
+from steps.assertions import assert_in_parallel, assert_no_failures
+from steps.latent_faults.units import Unit, parse_units
 
-CHECK_TIMEOUT_S, TIMEOUT_EXIT_CODE = 30, 124
+CHECK_TIMEOUT_S = 30
 LATE = "dry-run-timed-out"
-OWN_DROP_INS = ("10-kubeadm.conf", "20-runtime.conf", "haproof.conf", "haproof-page-cache.conf")
+BUILD_DROP_INS = ("10-kubeadm.conf", "20-runtime.conf", "haproof.conf", "haproof-page-cache.conf")
 NODE_FILES = ("/etc/kubernetes/kubelet.conf", "/var/lib/kubelet/pki/kubelet-client-current.pem")
 ETCD_FILE = "/var/lib/etcd/member/snap/db"
 # Patterns of the files that a role needs after a reboot, and that its running programs no longer look for.
 KEPT_FILES: Mapping[Role, tuple[str, ...]] = {
-    Role.CONTROL_PLANE: (
-        *NODE_FILES,
-        ETCD_FILE,
-        "/var/lib/etcd/member/wal/*.wal",
-        "$(grep -ohE '/etc/kubernetes/[^ ,]+\\.(crt|key|pub|conf|yaml)$' /etc/kubernetes/manifests/*.yaml | sort -u)",
-    ),
+    Role.CONTROL_PLANE: (*NODE_FILES, ETCD_FILE, "/var/lib/etcd/member/wal/*.wal"),
     Role.WORKER: NODE_FILES,
     Role.NDB_DATA: (f"{DATA_DIRECTORY}/ndb_*_fs/D1/DBDIH/P0.sysfile", f"{DATA_DIRECTORY}/ndb_*_fs/D8/DBLQH/S0.FragLog"),
     Role.NDB_SQL: ("/var/lib/mysql/mysql.ibd", "/var/lib/mysql/ibdata1", "/var/lib/mysql/mysql"),
 }
-# Prints a line for each problem. An entry with `nofail` does not stop a boot.
-CHECK_BOOT = r"""
-table=$(mktemp -p /run)
-grep -sv nofail /etc/fstab > $table
-findmnt --verify --tab-file $table 2>&1 | sed -nE 's,^ *(\[E\] (.*)|\[W\] (unreachable source.*)),/etc/fstab: \2\3,p'
-rm -f $table
-grep -hE '^(/opt/|(/usr)?/s?bin/|(/usr)?/lib/.*\.so[.0-9]*$)' /var/lib/dpkg/info/*.list | while read -r path; do
-    test -e "$path" -o -L "$path" || echo "$path of an installed package missing"
-done | head -n 5
-for path in {paths}; do
-    if ! test -s "$path"; then
-        echo "$path missing or empty"
-    elif stat -f -c %T "$path" | grep -qE 'tmpfs|ramfs'; then
-        echo "$path in memory only"
-    fi
-done
-"""
 
 
 @dataclass(frozen=True)
@@ -77,15 +56,11 @@ DRY_RUNS: Mapping[str, DryRun] = {
 
 def build_check_script(unit: Unit) -> str:
     """A script that prints why a unit would not start, each line after the unit's name; nothing if it would."""
-    lines = [f"test -e {path} || echo missing: {path}" for path in map(shlex.quote, unit.required)]
-    lines.append(f'said=$(systemd-analyze verify --man=no {unit.name}.service 2>&1) || echo "$said"')
+    valid, command = "", []
     if unit.command and (dry_run := DRY_RUNS.get(PurePosixPath(unit.command[0]).name)):
-        command = shlex.join(["setpriv", f"--reuid={unit.user}", *unit.command, *dry_run.arguments])
-        accepted = f' echo "$said" | grep -q {shlex.quote(dry_run.says)} ||' if dry_run.says else ""
-        late = f"{{ [ $? = {TIMEOUT_EXIT_CODE} ] && echo {LATE}; }}"
-        run = f"said=$(timeout {CHECK_TIMEOUT_S} {command} 2>&1)"
-        lines.append(f'{run} || {late} ||{accepted} echo "${{said:-no message}}"')
-    return f"{{ {'; '.join(lines)}; }} < /dev/null | tail -n 40 | sed 's/^/{unit.name} /'"
+        command = ["timeout", CHECK_TIMEOUT_S, "setpriv", f"--reuid={unit.user}", *unit.command, *dry_run.arguments]
+        valid = dry_run.says
+    return read_script(__file__, "start.sh", unit.name, "\n".join(unit.required), LATE, valid, *command)
 
 
 def build_changes_script(unit: Unit) -> str:
@@ -99,7 +74,7 @@ def build_changes_script(unit: Unit) -> str:
 def check_services(target: Session, machine: Machine, outlook: Outlook) -> Iterator[str]:
     """Failures for services that would not start; warns of drop-ins. Raises ActionFailed and TimeoutError."""
     names = [*chain.from_iterable(list_units(target.environment, machine.role)), "ssh"]
-    units = parse_units(target.shell.check(machine, READ_UNITS.format(units=" ".join(names))))
+    units = parse_units(target.shell.check(machine, read_script(__file__, "units.sh", *names)))
     output = target.shell.check(machine, "\n".join(map(build_check_script, units))).splitlines()
     late = [unit.name for unit in units if f"{unit.name} {LATE}" in output]
     output = [line for line in output if not line.endswith(LATE)]
@@ -112,7 +87,7 @@ def check_services(target: Session, machine: Machine, outlook: Outlook) -> Itera
             yield f"expected {unit.name} to start again{since}, found: {errors[-1]}"
         for path in map(PurePosixPath, unit.files):
             is_added = path.parent.name == f"{unit.name}.service.d" and path.parts[1] in ("etc", "run")
-            if is_added and path.name not in OWN_DROP_INS:
+            if is_added and path.name not in BUILD_DROP_INS:
                 subject = f"{path} on {machine.name}"
                 outlook.warn(subject, f"{subject} changes {unit.name}, and a new machine would not get it")
 
@@ -130,20 +105,19 @@ def services_would_start(machines: tuple[Machine, ...], target: Session, outlook
 
 
 def build_boot_script(environment: Environment, machine: Machine) -> str:
-    """CHECK_BOOT for the files of the machine's role."""
+    """boot.sh for the files of the machine's role."""
     nfs = environment.nfs
     kept = {**KEPT_FILES, Role.NFS: (RUN_ON_FILES if nfs.server else f"{nfs.export}/wp-config.php",)}
-    return CHECK_BOOT.format(paths=" ".join(kept.get(machine.role, ())))
+    manifests = "/etc/kubernetes/manifests" if machine.role is Role.CONTROL_PLANE else ""
+    return read_script(__file__, "boot.sh", manifests, *kept.get(machine.role, ()))
 
 
 @then("each of them would mount its file systems, and has its data on a disk")
 def machines_would_boot(machines: tuple[Machine, ...], target: Session) -> None:
     """Finds deleted files that running services do not miss yet, but need at the next boot."""
-    failures: dict[str, list[str]] = {}
 
-    def check(machine: Machine) -> None:
+    def check(machine: Machine) -> list[str]:
         lines = target.shell.check(machine, build_boot_script(target.environment, machine), timeout_s=60).splitlines()
-        failures[machine.name] = [f"expected it to come back after a reboot, found {line}" for line in lines]
+        return [f"expected it to come back after a reboot, found {line}" for line in lines]
 
-    in_parallel(machines, check)
-    assert_no_failures(failures)
+    assert_in_parallel(machines, check)

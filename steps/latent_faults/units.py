@@ -5,18 +5,6 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-# Prints `unit NAME` and the unit's files, and then its environment files. Files that only root may read have secrets.
-READ_UNITS = r"""
-for unit in {units}; do
-    text=$(systemctl cat $unit.service 2> /dev/null) || continue
-    printf '\n=== unit %s\n%s\n' $unit "$text"
-    for file in $(printf '%s\n' "$text" | sed -n 's/^EnvironmentFile *= *-\?//p'); do
-        test -e $file || continue
-        printf '\n=== file %s\n' $file
-        find -L $file -perm -o=r -exec cat {{}} \;
-    done
-done
-"""
 VARIABLE = re.compile(r"\$\{(\w+)\}")
 
 
@@ -36,7 +24,7 @@ class Unit:
 
 
 def parse_units(output: str) -> list[Unit]:
-    """Parse the output of READ_UNITS."""
+    """Parse the output of units.sh."""
     sections = [section.partition("\n") for section in output.split("\n=== ")[1:]]
     files = {head.removeprefix("file "): text for head, _, text in sections if head.startswith("file ")}
     return [_parse_unit(head.split()[1], text, files) for head, _, text in sections if head.startswith("unit ")]

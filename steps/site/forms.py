@@ -15,9 +15,10 @@ from clients.wordpress import BEHIND_TLS, WordPressClient, summarize_page
 from common.verdict import NotApplicable, NotTested
 from environments.model import Environment
 from environments.secret import Secret
+from health.page_cache import connect_to_wordpress
 from steps.assertions import assert_no_failures, failure_unless
 from steps.site.scripts import TemporaryFiles
-from steps.site.wordpress import MARK, SiteEditor, create_visitor, read_page
+from steps.site.wordpress import MARK, SiteEditor, read_page
 
 REQUESTS = (
     ("POST", "/wp-admin/admin-ajax.php"),
@@ -52,7 +53,7 @@ def reach_open_paths(public: PublicHost, environment: Environment) -> None:
     """They get the same status as at the virtual address. No form is submitted."""
     failures = {}
     for method, path in REQUESTS:
-        inside = create_visitor(environment).request(method, path)
+        inside = connect_to_wordpress(environment).request(method, path)
         outside = open_browser(public).request(method, path)
         failures[path] = failure_unless(
             outside.status_code == inside.status_code and public.name in outside.headers.get("Location", public.name),

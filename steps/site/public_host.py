@@ -15,12 +15,12 @@ from common.verdict import Emulated, NotApplicable, NotTested
 from environments.edge_gaps import EdgeNeed, forecast_edge_gaps
 from environments.model import NO_EDGE, Environment, Machine
 from environments.roles import Role
-from health.page_cache import get_from_wordpress
+from health.page_cache import connect_to_wordpress, get_from_wordpress
 from provisioning.edge.connector import UNIT
 from provisioning.edge.publish import build_ingress_rules
 from provisioning.session import Session
 from steps.assertions import assert_no_failures
-from steps.site.wordpress import create_visitor, read_page
+from steps.site.wordpress import read_page
 
 PUBLIC_TIMEOUT_S = 15
 SSH_PORT = 22
@@ -104,7 +104,7 @@ def front_page(public: PublicHost, environment: Environment) -> None:
 
     def is_served() -> bool:
         try:
-            title = read_title(read_page(create_visitor(environment)))
+            title = read_title(read_page(connect_to_wordpress(environment)))
             answer = get_from_wordpress(environment, public, "/")
         except (AssertionError, OSError) as error:
             raise NotYet(str(error)) from error

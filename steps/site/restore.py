@@ -19,6 +19,7 @@ from certificate.pytest_plugin import EVIDENCE
 from clients.proxmox import ProxmoxClient
 from clients.ssh import CommandResult, Shell
 from common.errors import ActionFailed
+from common.scripts import read_script
 from common.verdict import NotApplicable
 from environments.model import Backup, Environment, Machine
 from environments.roles import Role
@@ -195,19 +196,7 @@ def build(target: Session, spare: SpareMachine) -> None:
     for action in list_creation_actions(context):
         if action.pending():
             action.apply()
-    script = f"""
-set -e
-mkdir -p /etc/apt/keyrings
-cat > /etc/apt/keyrings/mysql-apt-keyring.asc <<'END'
-{source.key}
-END
-cat > /etc/apt/sources.list.d/mysql.list <<'END'
-{render("source.list.j2", source=source)}
-END
-export DEBIAN_FRONTEND=noninteractive
-apt-get -o DPkg::Lock::Timeout=300 -qq update
-apt-get -o DPkg::Lock::Timeout=300 -qq install --no-install-recommends {" ".join(PACKAGES)} > /dev/null
-"""
+    script = read_script(__file__, "packages.sh", source.key, render("source.list.j2", source=source), *PACKAGES)
     spare.check("the packages of a site", script, INSTALL_TIMEOUT_S)
 
 

@@ -13,6 +13,7 @@ from ipaddress import IPv4Address
 from typing import Any
 
 import yaml
+from packaging.version import Version
 from pytest_bdd import given, then, when
 
 from chaos.record.services import FRONT_PAGE
@@ -22,7 +23,7 @@ from clients.proxmox import ProxmoxClient, parse_cards
 from clients.public import PublicResponse
 from clients.wordpress import WordPressClient, summarize_page
 from common.page import explain_incomplete_page
-from common.poll import DeadlineExceeded, NotYet, poll
+from common.poll import DeadlineExceeded, poll
 from common.verdict import NotApplicable, NotTested
 from environments.layout import NAMESPACE
 from environments.model import Environment, Machine
@@ -132,7 +133,7 @@ def list_announcing_nodes(cluster: Cluster, environment: Environment) -> set[str
         named, selectors = spec.get("ipAddressPools") or [], spec.get("ipAddressPoolSelectors") or []
         if environment.metallb.pool in {*named, *(select_names(pools, selectors) if selectors or not named else ())}:
             advertised |= select_names(nodes, spec.get("nodeSelectors") or [])
-    release = tuple(int(part) for part in environment.metallb.version.split(".")[:2])
+    release = Version(environment.metallb.version).release
     return advertised & ready - set(nodes(EXCLUDED) if release >= EXCLUDED_SINCE else ())
 
 
@@ -176,9 +177,7 @@ def visitors_call(environment: Environment, cluster: Cluster, replicas: tuple[Po
                 replica.name, NAMESPACE, since_seconds=600, _request_timeout=REQUEST_TIMEOUT_S
             )
             served[replica.name] = str(log).count(word)
-        if sum(served.values()) < count - len(failures):
-            raise NotYet(f"{served} of {count}")
-        return True
+        return sum(served.values()) >= count - len(failures)
 
     with suppress(DeadlineExceeded):  # the next step reports missing visits
         poll("the visits in the replicas' logs", logged, timeout_s=LOGGED_TIMEOUT_S, interval_s=0.5)

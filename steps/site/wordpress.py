@@ -18,7 +18,7 @@ from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
 from clients.private_route import Route
 from clients.wordpress import Media, Post, WordPressClient, png, read_title
 from common.page import explain_incomplete_page
-from common.poll import DeadlineExceeded, NotYet, poll
+from common.poll import NotYet, poll
 from environments.layout import NAME, NAMESPACE, SELECTOR
 from environments.model import Environment
 from environments.roles import Role
@@ -27,7 +27,7 @@ from provisioning.actions.site import CLAIM, VOLUME, create_private_route, site_
 from provisioning.nas.jobs import AS_SITE_ARGV
 from provisioning.nas.place import Place
 from provisioning.session import Session
-from steps.assertions import assert_no_failures, failure_unless
+from steps.assertions import assert_no_failures, expecting, failure_unless
 from steps.cluster.pods import Pod, describe_state, run_in_pods
 from steps.drills import DrillRunner
 
@@ -77,11 +77,6 @@ class SiteEditor:
             self.client.delete("media", media.id)
 
 
-def create_visitor(environment: Environment) -> WordPressClient:
-    """A visitor at the virtual address, who gets no page from a cache."""
-    return connect_to_wordpress(environment)
-
-
 @dataclass
 class ReplicaTunnels:
     """SSH tunnels to single replicas, whose addresses only the cluster's machines reach; one tunnel for each."""
@@ -95,7 +90,7 @@ class ReplicaTunnels:
         if replica not in self.ports:
             node = self.target.environment.machine(replica.node)
             self.ports[replica] = self.held.enter_context(self.target.shell.tunnel(node, replica.address, 80))
-        return (visitor or create_visitor(self.target.environment)).at(f"http://127.0.0.1:{self.ports[replica]}")
+        return (visitor or connect_to_wordpress(self.target.environment)).at(f"http://127.0.0.1:{self.ports[replica]}")
 
 
 @pytest.fixture
@@ -135,7 +130,7 @@ def private_route(target: Session) -> Route:
 @pytest.fixture
 def editor(environment: Environment, private_route: Route, leftovers_deleted: None) -> Iterator[SiteEditor]:
     """The site's administrator, logged in at the virtual address; their content is removed afterwards."""
-    visitor = replace(create_visitor(environment), route=private_route)
+    visitor = replace(connect_to_wordpress(environment), route=private_route)
     visitor.log_in(environment.wordpress.admin_user, environment.wordpress.admin_password.reveal())
     editor = SiteEditor(visitor)
     yield editor
@@ -205,8 +200,8 @@ def read_page(visitor: WordPressClient, path: str = "/") -> str:
         if reply.status_code not in REDIRECTS:
             break
         location = urlsplit(reply.headers.get("Location", ""))
-        is_own = location.netloc in ("", visitor.host or urlsplit(visitor.url).netloc)
-        if not is_own or location.path.endswith(".php"):  # the installer or the login is not the page
+        is_inside = location.netloc in ("", visitor.host or urlsplit(visitor.url).netloc)
+        if not is_inside or location.path.endswith(".php"):  # the installer or the login is not the page
             break
         reply = visitor.request("GET", location._replace(scheme="", netloc="", fragment="").geturl())
     assert reply.status_code == requests.codes.ok, f"expected the page {path}, found status {reply.status_code}"
@@ -220,7 +215,7 @@ def list_shows(
     editor: SiteEditor, environment: Environment, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels
 ) -> None:
     """For visitors who are not logged in."""
-    visitors = {"virtual address": create_visitor(environment)}
+    visitors = {"virtual address": connect_to_wordpress(environment)}
     visitors |= {replica.name: replica_tunnels.at(replica) for replica in replicas}
     for post in editor.posts:
         check_post_is_shown(post, visitors)
@@ -369,12 +364,8 @@ def content_is_there(
     editor: SiteEditor, environment: Environment, replicas: tuple[Pod, ...], replica_tunnels: ReplicaTunnels
 ) -> None:
     """The content from before is still served."""
-    try:
-        poll(
-            "the virtual address", lambda: check_front_page(environment), timeout_s=FRONT_PAGE_TIMEOUT_S, interval_s=0.5
-        )
-    except DeadlineExceeded as error:
-        raise AssertionError(f"expected the virtual address to respond, found {error.last_state}") from error
+    with expecting("the virtual address to respond"):
+        poll("the virtual address", lambda: check_front_page(environment), timeout_s=FRONT_PAGE_TIMEOUT_S)
     editor_reads(editor, replicas, replica_tunnels)
     every_replica_serves(editor, replicas, replica_tunnels)
 
@@ -382,7 +373,7 @@ def content_is_there(
 def check_front_page(environment: Environment) -> bool:
     """Return True if the virtual address serves the front page; else raises NotYet with the reason."""
     try:
-        read_page(create_visitor(environment))
+        read_page(connect_to_wordpress(environment))
     except (requests.RequestException, AssertionError) as error:
         raise NotYet(str(error)) from error
     return True
@@ -408,16 +399,14 @@ def scale_out(scaled: None, cluster: Cluster, environment: Environment) -> tuple
     """Scale out and return all replicas when they are Ready."""
     count = environment.wordpress.replicas + 1
     scale(cluster, count)
-    try:
+    with expecting(f"{count} replicas Ready"):
         return wait_for_replicas(cluster, count, timeout_s=EXTRA_REPLICA_TIMEOUT_S)
-    except DeadlineExceeded as error:
-        raise AssertionError(f"expected {count} replicas Ready, found {error.last_state}") from error
 
 
 @then("it becomes Ready and answers with the same site")
 def one_more_answers(more: tuple[Pod, ...], environment: Environment, replica_tunnels: ReplicaTunnels) -> None:
     """Every replica's front page has the same title as the one at the virtual address."""
-    title = read_title(read_page(create_visitor(environment)))
+    title = read_title(read_page(connect_to_wordpress(environment)))
     titles = {replica.name: read_title(read_page(replica_tunnels.at(replica))) for replica in more}
     assert_no_failures(
         {
@@ -431,10 +420,8 @@ def one_more_answers(more: tuple[Pod, ...], environment: Environment, replica_tu
 def as_declared(cluster: Cluster, environment: Environment) -> None:
     """Scale in again and wait."""
     scale(cluster, environment.wordpress.replicas)
-    try:
+    with expecting(f"{environment.wordpress.replicas} replicas"):
         wait_for_replicas(cluster, environment.wordpress.replicas)
-    except DeadlineExceeded as error:
-        raise AssertionError(f"expected {environment.wordpress.replicas} replicas, found {error.last_state}") from error
 
 
 def list_readable_texts(cluster: Cluster) -> Iterator[tuple[str, str]]:

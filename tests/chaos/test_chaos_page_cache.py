@@ -306,8 +306,8 @@ def test_status_names_the_part_that_fails(states, public, site, words):
 
 
 def test_status_asks_for_the_units_of_the_cache():
-    assert "-- cloudflared varnish keepalived;" in status.build_report_script(CACHED, FIRST)
-    assert "-- cloudflared;" in status.build_report_script(load("ha"), FIRST)
+    assert "set -- all cloudflared varnish keepalived\n" in status.build_report_script(CACHED, FIRST)
+    assert "set -- all cloudflared\n" in status.build_report_script(load("ha"), FIRST)
 
 
 def test_status_lists_the_vms_of_a_cluster_once(tmp_path, monkeypatch):

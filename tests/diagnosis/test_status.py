@@ -547,7 +547,7 @@ def test_stopped_keepalived_is_the_cause_where_machines_share_an_address() -> No
     """Without it, no SQL node has the address at which the site looks for its database."""
     environment = load_environment(find_environment("ha"))
     nodes = environment.with_role(Role.NDB_SQL)
-    assert "-- mysql keepalived;" in status.build_report_script(environment, nodes[0])
+    assert "set -- '' mysql keepalived\n" in status.build_report_script(environment, nodes[0])
     output = "LoadState=loaded\nActiveState=active\n\nLoadState=loaded\nActiveState=failed\n"
     report = status.parse_machine_report(environment, Role.NDB_SQL, output)
     inside = {m.name: report if m in nodes else MachineReport() for m in environment.machines}

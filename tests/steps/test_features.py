@@ -754,6 +754,6 @@ def test_announcing_nodes_follow_rules_of_metallb(
 
 def test_service_must_not_get_the_address_of_the_page_caches() -> None:
     cached = load_environment(find_environment("cached"))
-    services.check_not_reserved(cached.model_copy(update={"page_cache": None}), {"one": cached.wordpress.vip})
+    services.assert_not_reserved(cached.model_copy(update={"page_cache": None}), {"one": cached.wordpress.vip})
     with pytest.raises(AssertionError, match="expected a free address for one, found the site's"):
-        services.check_not_reserved(cached, {"one": cached.wordpress.vip})
+        services.assert_not_reserved(cached, {"one": cached.wordpress.vip})

@@ -152,4 +152,4 @@ def test_no_drop_in_of_a_build_is_taken_for_the_owners():
     sources = (Path(__file__).parents[2] / "provisioning").rglob("*.py")
     written = {name for file in sources for name in re.findall(r"\.service\.d/([\w-]+\.conf)", file.read_text())}
     assert "haproof.conf" in written
-    assert written <= set(restart.OWN_DROP_INS)
+    assert written <= set(restart.BUILD_DROP_INS)

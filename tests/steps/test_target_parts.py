@@ -371,7 +371,7 @@ def test_post_is_found_on_site_with_static_front_page(
     pages = {"/": "Welcome", "/?post_type=post": "Welcome. News"}
     visitor = mock.Mock()
     visitor.request.side_effect = lambda _, path: mock.Mock(status_code=200, text=f"<html>{pages[path]}</html>")
-    monkeypatch.setattr(wordpress, "create_visitor", lambda _: visitor)
+    monkeypatch.setattr(wordpress, "connect_to_wordpress", lambda _: visitor)
     editor = wordpress.SiteEditor(visitor, posts=[Post(1, "News")])
     wordpress.list_shows(editor, environment, (), mock.Mock())
     pages["/"] = "News"

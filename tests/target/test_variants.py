@@ -13,8 +13,8 @@ import requests
 from clients.wordpress import summarize_page
 from common.poll import DeadlineExceeded, poll
 from environments.model import Environment
+from health.page_cache import connect_to_wordpress
 from provisioning.session import Session
-from steps.site.wordpress import create_visitor
 from tests.support.live_lab import ROOT, build, build_target, write_variant
 
 pytestmark = [pytest.mark.lab, pytest.mark.edits]
@@ -51,7 +51,7 @@ def keep_visiting(environment: Environment, is_running: Callable[[], bool]) -> V
 def find_visit_error(environment: Environment) -> str:
     """Return why the front page did not load; empty if it did."""
     try:
-        reply = create_visitor(environment).request("GET", "/", timeout_s=VISIT_TIMEOUT_S)
+        reply = connect_to_wordpress(environment).request("GET", "/", timeout_s=VISIT_TIMEOUT_S)
     except requests.RequestException as error:
         return f"{type(error).__name__}: {error}"
     return "" if reply.status_code == requests.codes.ok else f"{reply.status_code}: {summarize_page(reply.text)}"
