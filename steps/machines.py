@@ -237,15 +237,8 @@ def nothing_else_is_tagged(environment: Environment, hypervisor: ProxmoxClient) 
     declared = {(machine.vmid, machine.name) for machine in environment.machines}
     tagged = [vm for vm in select_own_vms(environment, hypervisor.vms()).values() if REMOVED_TAG not in vm.tags]
     expected = f"expected the tag {environment.tag} on declared machines only"
-    assert_no_failures(
-        {
-            "tags": [
-                f"{expected}, found it on VM {vm.vmid} ({vm.name})"
-                for vm in tagged
-                if (vm.vmid, vm.name) not in declared
-            ]
-        }
-    )
+    undeclared = [vm for vm in tagged if (vm.vmid, vm.name) not in declared]
+    assert_no_failures({"tags": [f"{expected}, found it on VM {vm.vmid} ({vm.name})" for vm in undeclared]})
 
 
 @then("each of them has exactly its declared addresses, on the bridges of their networks")

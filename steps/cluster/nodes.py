@@ -323,11 +323,8 @@ def each_has_its_service(machines: tuple[Machine, ...], guests: Guests) -> None:
 
     def check_main_service(host: Any, role: Role) -> list[str]:
         units = [unit for alternatives in guests.shell.environment.list_units(role) for unit in alternatives]
-        units += (
-            [CACHE_UNIT, RESETS_UNIT, "keepalived"]
-            if role is Role.TUNNEL and guests.shell.environment.page_cache
-            else []
-        )
+        if role is Role.TUNNEL and guests.shell.environment.page_cache:
+            units += [CACHE_UNIT, RESETS_UNIT, "keepalived"]
         found = read_unit_states(host, units)
         if not found:
             return [f"expected a unit {' or '.join(units)}, found none"]

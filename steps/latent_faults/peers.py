@@ -91,10 +91,8 @@ def peers_are_alike(target: Session, cluster: Cluster) -> None:
     if not groups:
         raise NotApplicable("no two machines have the same role")
     settings: dict[Machine, dict[str, str]] = {}
-    in_parallel(
-        [machine for group in groups for machine in group],
-        lambda machine: settings.update({machine: dict(read_settings(target, cluster, machine))}),
-    )
+    machines = [machine for group in groups for machine in group]
+    in_parallel(machines, lambda machine: settings.update({machine: dict(read_settings(target, cluster, machine))}))
     failures: dict[str, list[str]] = {}
     for group in groups:
         failures |= compare_peers({machine.name: settings[machine] for machine in group})

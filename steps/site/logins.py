@@ -132,12 +132,9 @@ def wrong_pin(pin_request: PinRequest) -> None:
 @then("the right one is accepted once and refused again")
 def used_pin(pin_request: PinRequest) -> None:
     """Enters it twice on the same page."""
-    assert pin_request.login.enter_pin(require_pin(pin_request)), (
-        "expected a login with the right PIN, found it rejected"
-    )
-    assert pin_request.login.enter_pin(require_pin(pin_request)) is None, (
-        "expected a used PIN to be rejected, found it accepted again"
-    )
+    pin = require_pin(pin_request)
+    assert pin_request.login.enter_pin(pin), "expected a login with the right PIN, found it rejected"
+    assert pin_request.login.enter_pin(pin) is None, "expected a used PIN to be rejected, found it accepted again"
 
 
 @then("a PIN that has expired is refused")
@@ -151,14 +148,12 @@ def expired_pin(
     """Takes the unused PIN of an earlier scenario, if there is one, and waits for the rest of its life."""
     address = environment.public_side.admin_emails[0]
     pin_request = unused_pins.pop(address, None) or request_pin(public, inbox, address)
-    require_pin(pin_request)
+    pin = require_pin(pin_request)
     if isinstance(inbox, InboxClient) and inbox.mailbox.ages:
         inbox.age(address, PIN_LIFE_S)
     else:
         wait_for_expiry(pin_request, say)
-    assert pin_request.login.enter_pin(require_pin(pin_request)) is None, (
-        "expected an expired PIN to be rejected, found it accepted"
-    )
+    assert pin_request.login.enter_pin(pin) is None, "expected an expired PIN to be rejected, found it accepted"
 
 
 @then("altered, unsigned and self-signed copies of it do not")

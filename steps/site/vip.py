@@ -236,16 +236,12 @@ def closed_inside(target: Session, connector_machine: Machine) -> None:
     if not other_machines:
         raise NotApplicable("every machine of the site's network is a client of the virtual address")
     script = f"timeout 10 bash -c ': </dev/tcp/{environment.wordpress.vip}/80' && echo answered || echo silence"
-    results = {m.name: target.shell.run(m, script).stdout.strip() for m in (connector_machine, *other_machines)}
-    expected = {
-        m.name: "answered" if m == connector_machine else "silence" for m in (connector_machine, *other_machines)
-    }
-    assert_no_failures(
-        {
-            name: failure_unless(results[name] == answer, f"expected {answer}, found {results[name]}")
-            for name, answer in expected.items()
-        }
-    )
+    failures = {}
+    for machine in (connector_machine, *other_machines):
+        answer = "answered" if machine == connector_machine else "silence"
+        found = target.shell.run(machine, script).stdout.strip()
+        failures[machine.name] = failure_unless(found == answer, f"expected {answer}, found {found}")
+    assert_no_failures(failures)
 
 
 @then("it shows the site's own login to visitors inside")
