@@ -13,8 +13,8 @@ from email.message import EmailMessage
 from email.utils import getaddresses, parseaddr, parsedate_to_datetime, quote
 
 from bs4 import BeautifulSoup
-from imapclient import IMAPClient
-from imapclient.exceptions import LoginError
+from imapclient import IMAPClient  # type: ignore[import-untyped]
+from imapclient.exceptions import LoginError  # type: ignore[import-untyped]
 
 from clients.access import PIN_LIFE_S
 from common.poll import DeadlineExceeded, poll

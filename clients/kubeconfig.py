@@ -17,7 +17,6 @@ import urllib3
 import websocket
 import yaml
 from kubernetes import client, config
-from kubernetes.client.exceptions import ApiException
 from kubernetes.stream.ws_client import PortForward
 
 from clients.kube_login import create_pool, load_login
@@ -176,7 +175,7 @@ class ClusterReader:
                 reply = request()
             if reply.status in (200, 201):
                 return dict(json.loads(reply.data, object_hook=_drop_managed_fields))
-        except (urllib3.exceptions.HTTPError, ApiException, OSError) as error:
+        except (urllib3.exceptions.HTTPError, OSError) as error:
             problem = f"does not answer ({type(error).__name__})"
             if failed := re.search(r"certificate verify failed: ([\w -]*\w)", str(error)):
                 problem = f"has a certificate that is not trusted ({failed[1]}); see certificate-authority"

@@ -89,7 +89,7 @@ class ProxmoxClient(Transport):
             return task[1]
         if vmid and self.description.hosts:
             self._list_guests()  # Proxmox HA may have moved the guest, and the former host may be down
-        if vmid in self._guest_hosts:
+        if vmid and vmid in self._guest_hosts:
             return self._guest_hosts[vmid]
         if self._host or not self.description.hosts:
             return self._host or self.description.node

@@ -96,9 +96,7 @@ class PublicHost:
                 connection.putheader(name, value)
             connection.endheaders()
             reply = connection.getresponse()
-            received: dict[str, tuple[str, ...]] = {}
-            for name, value in reply.getheaders():
-                received[name.lower()] = (*received.get(name.lower(), ()), value)
+            received = {name.lower(): tuple(reply.headers.get_all(name, ())) for name in reply.headers}
             return PublicResponse(reply.status, received, reply.read())
         except http.client.HTTPException as error:
             raise OSError(f"no valid HTTP response from {self.name}: {type(error).__name__}: {error}") from error

@@ -69,6 +69,10 @@ def read_response_body(error: BaseException) -> str:
 
 def explain_request_error(error: BaseException) -> str:
     """The first cause of a failed request, such as “Connection refused”, without the errors that wrap it."""
-    while cause := error.__cause__ or error.__context__:
-        error = cause
-    return getattr(error, "strerror", None) or str(error)
+    first = list_causes(error)[-1]
+    return getattr(first, "strerror", None) or str(first)
+
+
+def list_causes(error: BaseException | None) -> list[BaseException]:
+    """The error, and then each error that has led to the one before."""
+    return [error, *list_causes(error.__cause__ or error.__context__)] if error is not None else []

@@ -19,9 +19,7 @@ from environments.sections.base import Section as Section
 from environments.sections.chaos import Chaos as Chaos
 from environments.sections.cluster import AddressRange as AddressRange
 from environments.sections.cluster import Cni as Cni
-from environments.sections.cluster import Helm as Helm
-from environments.sections.cluster import Kubernetes as Kubernetes
-from environments.sections.cluster import MetalLb as MetalLb
+from environments.sections.cluster import Helm, Kubernetes, MetalLb
 from environments.sections.downloads import AptSource as AptSource
 from environments.sections.downloads import Manifest as Manifest
 from environments.sections.edge import NO_EDGE as NO_EDGE
@@ -39,12 +37,10 @@ from environments.sections.machines import Network as Network
 from environments.sections.machines import Ssh as Ssh
 from environments.sections.nightly import Nightly as Nightly
 from environments.sections.page_cache import PageCache
-from environments.sections.storage import Ndb as Ndb
-from environments.sections.storage import Nfs as Nfs
+from environments.sections.storage import Ndb, Nfs
 from environments.sections.values import Name as Name
 from environments.sections.values import Url as Url
-from environments.sections.wordpress import Mail as Mail
-from environments.sections.wordpress import WordPress as WordPress
+from environments.sections.wordpress import Mail, WordPress
 
 
 class Environment(Section):

@@ -68,8 +68,7 @@ def schema() -> dict[str, Any]:
 def _complete_schema(model: type[Environment | ExistingSite] = Environment) -> dict[str, Any]:
     """The schema of a file that extends none."""
     root = model.model_json_schema()
-    for name, text in TEXTS.items():
-        root["$defs"][name] = text
+    root["$defs"] |= TEXTS
     return root
 
 
@@ -207,7 +206,7 @@ def _toml(value: Any) -> str:
     if isinstance(value, dict):
         (table := tomlkit.inline_table()).update(value)
         return table.as_string()
-    return tomlkit.item(value).as_string().removesuffix(".0")
+    return str(tomlkit.item(value).as_string()).removesuffix(".0")
 
 
 if __name__ == "__main__":

@@ -11,21 +11,12 @@ from typing import Any, TypeVar
 from pydantic import BaseModel, ValidationError
 
 from common.redaction import SECRET_LENGTH_MIN
-from environments.model import (
-    Chaos,
-    Edge,
-    Environment,
-    Hypervisor,
-    Kubernetes,
-    Machine,
-    MachineBackups,
-    MetalLb,
-    Ndb,
-    Network,
-    WordPress,
-)
+from environments.model import Chaos, Edge, Environment, Hypervisor, Machine, MachineBackups, Network
 from environments.roles import ROLES, Role
 from environments.secret import SecretMissing, SecretRef
+from environments.sections.cluster import Kubernetes, MetalLb
+from environments.sections.storage import Ndb
+from environments.sections.wordpress import WordPress
 from environments.target import Target
 
 # The build writes these into [ndbd default]. The management server rejects a file that has a key twice.
