@@ -37,7 +37,7 @@ def poll(what: str, probe: Callable[[], Value | None], *, timeout_s: float, inte
 
 
 def repeat(what: str, attempt: Callable[[], Value], *, timeout_s: float, interval_s: float) -> Value:
-    """Like `poll`, but only NotYet repeats `attempt`: None is a result."""
+    """Like `poll`, but only NotYet repeats `attempt`: None is a result. Raises DeadlineExceeded."""
     retrying = Retrying(
         stop=stop_after_delay(timeout_s), wait=wait_fixed(interval_s), retry=retry_if_exception_type(NotYet)
     )
