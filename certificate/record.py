@@ -24,7 +24,7 @@ from certificate.verdict import (
 from common.errors import CommandError
 from common.formats import Versioned
 from common.verdict import Finding, Gap, Verdict
-from results.names import name_figure
+from results.names import VERDICT, name_figure, name_verdict
 
 FILE = "certificate.json"
 # In the reasons of `chaos.evaluation.doubt`.
@@ -42,7 +42,7 @@ class CertificateUnreadable(CommandError):
 class CertificateModel(BaseModel):
     """Immutable, and without unknown fields."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
 
 class EarlierResult(CertificateModel):
@@ -93,6 +93,10 @@ class ScenarioRecord(CertificateModel):
     def is_own(self) -> bool:
         """Whether this is a drill that the owner wrote."""
         return OWN_DRILL in self.tags
+
+    def list_evidence(self, file_name: str = VERDICT) -> list[str]:
+        """The paths of the evidence files with that name; by default, of the verdicts of the scenario's drills."""
+        return [name for name in self.evidence if Path(name).name == file_name]
 
     def for_promise(self, promise: str) -> "ScenarioRecord | None":
         """The scenario as evidence about a promise; None unless it has that tag, or breaks that promise."""
@@ -302,8 +306,7 @@ class Record(CertificateModel, Versioned):
     def own_summary(self) -> str:
         """How many of the owner's drills had which result; empty without any."""
         verdicts = [scenario.verdict for scenario in self.own_drills]
-        words = {Verdict.PROVEN: "passed", Verdict.REFUTED: "failed"}
-        parts = [f"{verdicts.count(one)} {words.get(one, one)}" for one in Verdict if one in verdicts]
+        parts = [f"{verdicts.count(one)} {name_verdict(one)}" for one in Verdict if one in verdicts]
         return f"own drills: {', '.join(parts)}" if parts else ""
 
     @property

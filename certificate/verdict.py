@@ -12,6 +12,7 @@ from common.verdict import FailureSeen, Finding, Gap, Inconclusive, NotTested, V
 DRILL, POWER_CUT, CORE = "drill", "power_cut", "core"  # tags of scenarios
 OWN_DRILL = "own_drill"  # the tag of a drill that the owner wrote; it is evidence for no promise
 DURABILITY = "P14"  # the promise that a lost write refutes, in any drill
+TESTED = (Verdict.PROVEN, Verdict.REFUTED)
 LOST = "acknowledged and lost"  # in the reason of such a drill
 
 
@@ -163,7 +164,7 @@ def _describe_missing(promise: Promise, results: Sequence[Result], rules: Rules)
 
 def summarize_promises(promises: Sequence[EvaluatedPromise]) -> str:
     """How many of all promises were tested, and which of them failed or were left out, in one sentence."""
-    tested = [promise for promise in promises if promise.finding.verdict in (Verdict.PROVEN, Verdict.REFUTED)]
+    tested = [promise for promise in promises if promise.finding.verdict in TESTED]
     failed = [promise for promise in tested if promise.finding.verdict is Verdict.REFUTED]
     groups = (
         ("failed", [promise for promise in failed if not promise.by_design]),
@@ -191,7 +192,7 @@ def decide_outcome(
     is_broken = any(promise.finding.verdict is Verdict.REFUTED and not promise.by_design for promise in promises)
     if is_broken or Verdict.REFUTED in own_drills:
         return Outcome.NOT_CERTIFIED
-    if interrupted or Verdict.INCONCLUSIVE in verdicts or not {Verdict.PROVEN, Verdict.REFUTED} & {*verdicts}:
+    if interrupted or Verdict.INCONCLUSIVE in verdicts or not {*TESTED} & {*verdicts}:
         return Outcome.INCONCLUSIVE
     if Verdict.NOT_TESTED in verdicts:
         return Outcome.CHECKED

@@ -1,17 +1,16 @@
 """The most that the failure of one machine or host costs visitors, and all lost writes, for the line of the verdict."""
 
-import json
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from certificate.history.figures import read_drills
 from certificate.limits import describe_irreplaceable, list_irreplaceable
 from certificate.record import ScenarioRecord
 from environments.model import Environment
 from environments.placement import select_managed
+from results.drill_verdict import summarize_writes
 from results.impact import VisitorLoss, format_seconds
-from results.names import VERDICT
-from results.writes import Drill, summarize_writes
 
 
 class SingleLoss(NamedTuple):
@@ -55,19 +54,12 @@ def _describe(loss: SingleLoss, managed: Sequence[str]) -> str:
 
 def describe_lost_writes(scenarios: Iterable[ScenarioRecord], folder: Path) -> str:
     """What all drills have lost, also the owner's."""
-    return summarize_writes(_read_drills(scenarios, folder))
-
-
-def _read_drills(scenarios: Iterable[ScenarioRecord], folder: Path) -> Iterator[Drill]:
-    for file in sorted({name for one in scenarios for name in one.evidence if Path(name).name == VERDICT}):
-        yield json.loads((folder / file).read_text())
+    return summarize_writes(drill for _, drill in sorted(read_drills(scenarios, folder).items()))
 
 
 def _read_losses(scenarios: Iterable[ScenarioRecord], folder: Path) -> Iterator[SingleLoss]:
     """Those in which requests failed. The owner's drills are evidence for no promise, and are left out."""
-    for drill in _read_drills((one for one in scenarios if not one.is_own), folder):
-        for one in drill.get("rounds", ()):
-            if len(names := one["hosts"] or one["machines"]) == 1 and one["loss"]:
-                visitors = VisitorLoss(**one["loss"])
-                if visitors.down_s or (visitors.partial_s and not visitors.only_forgiven):
-                    yield SingleLoss(names[0], one["machines"], visitors)
+    for _, drill in sorted(read_drills((one for one in scenarios if not one.is_own), folder).items()):
+        for one in drill.rounds:
+            if one.single and (loss := one.loss) and (loss.down_s or (loss.partial_s and not loss.only_forgiven)):
+                yield SingleLoss(one.single, one.machines, loss)

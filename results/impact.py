@@ -1,8 +1,7 @@
 """What visitors noticed of a failure, as a drill's `verdict.json` records it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
-from typing import Any
+from dataclasses import dataclass
 
 from results.tolerances import PAGE_RESPONSE_MAX_S
 
@@ -95,12 +94,6 @@ class ReaderImpact:
     inside: VisitorLoss | None
     is_emulated: bool = False
 
-    @classmethod
-    def read(cls, data: Mapping[str, Any]) -> "ReaderImpact":
-        """Read the `readers` part of a `verdict.json`."""
-        public, inside = (data[way] and VisitorLoss(**data[way]) for way in ("public", "inside"))
-        return cls(public, inside, data["is_emulated"])
-
     @property
     def worst(self) -> VisitorLoss | None:
         """The greater loss of the two routes."""
@@ -142,16 +135,6 @@ class Impact:
     hosts: tuple[str, ...] = ()
     readers: ReaderImpact | None = None
     editors_s: float = 0.0
-
-    @classmethod
-    def read(cls, verdict: Mapping[str, Any]) -> "Impact | None":
-        """From a drill's `verdict.json`; None if an earlier version wrote the file."""
-        if (data := verdict.get("visitors")) is None:
-            return None
-        ways = {way: data[way] and VisitorLoss(**data[way]) for way in ADDRESS_AND_PAGES}
-        plain = {field.name: data[field.name] for field in fields(cls) if field.name in data}
-        plain["readers"] = ReaderImpact.read(data["readers"]) if data.get("readers") else None
-        return cls(**plain | ways | {name: tuple(plain.get(name, ())) for name in ("machines", "faults", "hosts")})
 
     @property
     def fault(self) -> str:

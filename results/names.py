@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 
+from common.verdict import Verdict
 from environments.roles import ROLES
 
 SERVICES: Mapping[str, str] = {
@@ -34,6 +35,12 @@ WRITE_NAMES: Mapping[str, str] = {
     "update": "updates",
     "order": "orders",
 }
+RESULTS = {Verdict.PROVEN: "passed", Verdict.REFUTED: "failed"}
+
+
+def name_verdict(verdict: Verdict) -> str:
+    """The word for the verdict of a drill or a scenario."""
+    return RESULTS.get(verdict, str(verdict))
 
 
 def name_service(service: str) -> str:

@@ -1,6 +1,5 @@
 """The predicted loss of visitors in a drill's `verdict.json`. A prediction changes no verdict and no limit."""
 
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -24,11 +23,6 @@ class PredictedLoss:
     may_be_worse: bool = False
     may_be_shorter: bool = False
     depends_on_order: bool = False
-
-    @classmethod
-    def read(cls, verdict: Mapping[str, Any]) -> "PredictedLoss | None":
-        """From a drill's `verdict.json`; None if the drill had no prediction."""
-        return cls(**verdict["predicted"]) if verdict.get("predicted") else None
 
     def to_record(self) -> dict[str, Any]:
         """The fields as a dict, without the unset flags, which earlier versions do not know."""

@@ -12,7 +12,6 @@ import pytest
 
 from certificate.features import Scenario
 from certificate.output.evidence import make_private
-from certificate.output.page import RESULTS
 from certificate.pytest_plugin import OWN_SCENARIO, PLUGIN, SITE, SITE_SCENARIOS, is_site_check
 from certificate.verdict import CORE, DRILL, classify_error, select_deciding_finding
 from chaos.drills import Drill
@@ -44,7 +43,7 @@ from existing.cluster.weak_points import explain_one_node
 from health.existing import SiteState
 from health.existing_front_page import FrontPage, read_front_page
 from health.part_state import HEALTHY_STATE, Kind, to_state
-from results.names import VERDICT
+from results.names import VERDICT, name_verdict
 from steps.drills import EXISTING_SITE, DrillRunner, check_finding, whole_again
 from steps.own_drills import MODULE, OwnDrillTest
 
@@ -311,7 +310,7 @@ def pytest_terminal_summary(
     terminalreporter.section(site.site.name)
     scenarios = config.pluginmanager.getplugin(PLUGIN).scenarios() if is_site_check(config) else ()
     shown = [one for one in scenarios if one.failed or (one.gap is Gap.IMPOSSIBLE and DRILL not in one.tags)]
-    problems = [(RESULTS.get(one.verdict, str(one.verdict)), one.reason) for one in shown]
+    problems = [(name_verdict(one.verdict), one.reason) for one in shown]
     if (page := config.stash.get(PAGE, None)) and page.doubt and not page.is_stored:
         problems.append(("warning", page.doubt))
     if site.mismatch:

@@ -11,7 +11,7 @@ from certificate.history.figures import RECOVERY_POINT
 from certificate.history.growth import WINDOW, Point, warn_of_shortage
 from certificate.history.trend import EARLIER_RUNS_MIN, compare_figures
 from certificate.record import EarlierResult, Notice, PromiseRecord, Record, ScenarioRecord, SlowerFigure
-from certificate.verdict import DRILL
+from certificate.verdict import DRILL, TESTED
 from clients.local_state import base
 from common.formats import FORMAT, explain_newer
 from common.verdict import Verdict
@@ -33,7 +33,6 @@ CREATE TABLE IF NOT EXISTS drill_figure (
     environment TEXT NOT NULL, sha256 TEXT NOT NULL, began TEXT NOT NULL, name TEXT NOT NULL, value REAL NOT NULL,
     PRIMARY KEY (environment, name, began));
 """
-TESTED = (Verdict.PROVEN, Verdict.REFUTED)
 BUSY_TIMEOUT_S = 30
 EARLIER_RUNS_MAX = 10  # of other versions of the file
 

@@ -1,28 +1,26 @@
 """The HTML page of a run, in one file: the verdict, what each failure means for visitors, then all evidence."""
 
 import base64
-import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
+from certificate.history.figures import read_drills
 from certificate.history.trend import EARLIER_RUNS_MIN
 from certificate.limits import AVAILABILITY
 from certificate.output.problems import ROWS_MAX, list_problems
 from certificate.record import MachineRecord, PromiseRecord, Record, ScenarioRecord
-from certificate.verdict import DRILL, Outcome, select_deciding_finding
+from certificate.verdict import DRILL, TESTED, Outcome, select_deciding_finding
 from common.verdict import Gap, Verdict
 from environments.roles import ROLES
-from results.impact import DRAIN, Impact, ReaderImpact, VisitorLoss, format_seconds
-from results.names import SERVICES, VERDICT, WRITE_NAMES, name_figure, name_role, name_service
-from results.prediction import PredictedLoss
+from results.drill_verdict import DrillVerdict, summarize_writes
+from results.impact import DRAIN, Impact, VisitorLoss, format_seconds
+from results.names import RESULTS, SERVICES, WRITE_NAMES, name_figure, name_role, name_service
 from results.waits import describe_waits
-from results.writes import describe_writes, summarize_writes
 
 LOG_MAX_CHARS = 6000
 MEDIA_TYPES = {".svg": "image/svg+xml", ".png": "image/png"}
@@ -45,7 +43,6 @@ ICONS = {
     "unknown": "M16 8v10m0 5.5v.1",
 }
 SIGNS = {"good": "✓", "bad": "✗", "missing": "·", "unknown": "?"}
-RESULTS = {Verdict.PROVEN: "passed", Verdict.REFUTED: "failed"}
 NAMED_MAX = 3  # untested promises whose text is shown
 HOST_LOST, HOST_COLUMNS = "hypervisor lost", 2  # the name of that fault; machines in a row of a host
 NO_HOST = "no host was tested"
@@ -63,34 +60,36 @@ class EvidenceView:
     log: str
     cut: bool
     pictures: tuple[str, ...]
-    drill: Mapping[str, Any] | None
+    drill: DrillVerdict | None
     command: str
 
 
 @dataclass(frozen=True)
 class DrillView:
-    """A drill of this run with the scenarios that are about it.
+    """A drill of this run with the scenarios that are about it."""
 
-    `impact` is None if an earlier version of haproof evaluated the drill. `reason` says which limit was exceeded, or
-    why the drill is inconclusive; empty where it passed. `data` is its `verdict.json`, with its `rounds`.
-    """
-
-    name: str
+    data: DrillVerdict
     scenarios: tuple[ScenarioRecord, ...]
-    impact: Impact | None
-    reason: str = ""
-    rounds: Sequence[Mapping[str, Any]] = ()
-    data: Mapping[str, Any] = field(default_factory=dict)
 
     @property
-    def lost_writes(self) -> str:
-        """The acknowledged writes that it lost; empty if none."""
-        return describe_writes(self.data)
+    def name(self) -> str:
+        """The name of the drill."""
+        return self.data.drill
+
+    @property
+    def impact(self) -> Impact | None:
+        """None if an earlier version of haproof evaluated the drill."""
+        return self.data.visitors
+
+    @property
+    def reason(self) -> str:
+        """Why the drill or one of its scenarios failed; a scenario may demand more than the drill's own limits."""
+        return next((self.data.reason or one.reason for one in self.scenarios if one.failed), "")
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether its figures may be wrong."""
-        return bool(self.data.get("verdict") == Verdict.INCONCLUSIVE)
+        return self.data.verdict is Verdict.INCONCLUSIVE
 
     @property
     def verdict(self) -> Verdict:
@@ -187,20 +186,11 @@ def templates() -> Environment:
     return made
 
 
-def render_drill(drill: Mapping[str, Any], picture: Path) -> str:
+def render_drill(drill: DrillVerdict, picture: Path) -> str:
     """The page of one drill."""
-    impact = Impact.read(drill)
-    loss = impact.worst if impact else None
+    loss = drill.visitors.worst if drill.visitors else None
     template = templates().get_template("drill.html.j2")
-    return template.render(
-        drill=drill,
-        impact=impact,
-        predicted=PredictedLoss.read(drill),
-        loss=loss,
-        lost_writes=describe_writes(drill),
-        scale=Scale.of([loss]),
-        pictures=[_embed_image(picture)],
-    )
+    return template.render(drill=drill, loss=loss, scale=Scale.of([loss]), pictures=[_embed_image(picture)])
 
 
 def render_certificate(record: Record, folder: Path) -> str:
@@ -243,7 +233,7 @@ def render_certificate(record: Record, folder: Path) -> str:
 
 def summarize_tested_promises(promises: Sequence[PromiseRecord]) -> str:
     """How many of all promises were tested, how many hold, and the ids of those that have no result."""
-    tested = [row for row in promises if row.verdict in (Verdict.PROVEN, Verdict.REFUTED)]
+    tested = [row for row in promises if row.verdict in TESTED]
     proven = sum(row.verdict is Verdict.PROVEN for row in tested)
     by_design = sum(row.evaluated.by_design for row in tested)
     broken = len(tested) - proven - by_design
@@ -264,7 +254,7 @@ def _list_intervals_s(failures: Sequence[DrillView]) -> Mapping[float, Sequence[
     """Services, by the longest time between two of their requests in any drill."""
     services = defaultdict[float, list[str]](list)
     for name in SERVICES:
-        if known_s := [one.data["intervals_s"][name] for one in failures if name in one.data.get("intervals_s", ())]:
+        if known_s := [one.data.intervals_s[name] for one in failures if name in one.data.intervals_s]:
             services[round(max(known_s), 2)].append(name)
     return dict(sorted(services.items()))
 
@@ -273,7 +263,7 @@ def _list_help(failures: Sequence[DrillView]) -> Mapping[str, Sequence[str]]:
     """Each way in which haproof has helped the target or avoided a failure, with the names of its drills."""
     drills = defaultdict[str, list[str]](list)
     for failure in failures:
-        for text in failure.data.get("help", ()):
+        for text in failure.data.help:
             drills[text].append(failure.name)
     return drills
 
@@ -285,13 +275,10 @@ def _get_editors_s(failure: DrillView) -> tuple[bool, float]:
 def _summarize_readers(failures: Sequence[DrillView]) -> str:
     """The worst that readers of cached pages noticed of one machine or host; empty if no drill has measured that."""
     rounds = [
-        (not failure.is_in_doubt, loss, names[0], readers.is_emulated and loss is readers.public)
+        (not failure.is_in_doubt, loss, one.single, readers.is_emulated and loss is readers.public)
         for failure in failures
-        for one in failure.rounds
-        if len(names := one["hosts"] or one["machines"]) == 1
-        and "readers" in one
-        and (readers := ReaderImpact.read(one["readers"])).inside
-        and (loss := readers.worst)
+        for one in failure.data.rounds
+        if one.single and (readers := one.readers) and readers.inside and (loss := readers.worst)
     ]
     if not rounds:
         return ""
@@ -349,30 +336,11 @@ def _get_anchors(record: Record, failures: Sequence[DrillView]) -> Mapping[str, 
 
 def list_drills(record: Record, folder: Path) -> Sequence[DrillView]:
     """The drills of a run, the worst first. Several scenarios may read one drill; it is listed once."""
-    found: dict[str, list[ScenarioRecord]] = {}
-    for one in record.scenarios:
-        for name in one.evidence:
-            if Path(name).name == VERDICT:
-                found.setdefault(name, []).append(one)
-    drills = {name: json.loads((folder / name).read_text()) for name in found}
     failures = [
-        DrillView(
-            str(drill["drill"]),
-            tuple(found[name]),
-            Impact.read(drill),
-            _reason(drill, found[name]),
-            drill.get("rounds", ()),
-            drill,
-        )
-        for name, drill in drills.items()
+        DrillView(drill, tuple(one for one in record.scenarios if name in one.evidence))
+        for name, drill in read_drills(record.scenarios, folder).items()
     ]
     return sorted(failures, key=lambda failure: failure.badness, reverse=True)
-
-
-def _reason(drill: Mapping[str, Any], scenarios: Iterable[ScenarioRecord]) -> str:
-    """Why a drill or one of its scenarios failed; a scenario may demand more than the drill's own limits."""
-    failed = [one.reason for one in scenarios if one.failed]
-    return str(drill.get("reason") or failed[0]) if failed else ""
 
 
 def _assign_failures(machines: Sequence[MachineRecord], failures: Sequence[DrillView]) -> Iterator[MachineBox]:
@@ -412,16 +380,16 @@ def _group_by_host(boxes: Sequence[MachineBox], failures: Sequence[DrillView]) -
         host: (failure, one)
         for failure in failures
         if failure.impact and HOST_LOST in failure.impact.faults
-        for one in failure.rounds
-        for host in one["hosts"]
+        for one in failure.data.rounds
+        for host in one.hosts
     }
     hosts = {box.machine.name: box.machine.host for box in boxes}
-    hosts |= {name: host for host, (_, one) in lost.items() for name in one["machines"]}
+    hosts |= {name: host for host, (_, one) in lost.items() for name in one.machines}
     for host in sorted({*hosts.values()}) if all(hosts.values()) else ():
         here = sorted((box for box in boxes if hosts[box.machine.name] == host), key=_get_role_order)
         rows = tuple(tuple(here[at : at + HOST_COLUMNS]) for at in range(0, len(here), HOST_COLUMNS))
-        failure, one = lost.get(host, (None, {}))
-        yield Group(host, rows, failure, VisitorLoss(**one["loss"]) if one.get("loss") else None)
+        failure, one = lost.get(host, (None, None))
+        yield Group(host, rows, failure, one.loss if one else None)
 
 
 def _get_role_order(box: MachineBox) -> int:
@@ -435,17 +403,14 @@ def _find_common_failure(names: Sequence[str], failures: Sequence[DrillView]) ->
 
 
 def _load_evidence(one: ScenarioRecord, folder: Path) -> EvidenceView:
-    log, pictures, drill, command = "", [], None, one.command
-    for name in one.evidence:
-        file = folder / name
-        if file.suffix in MEDIA_TYPES:
-            pictures.append(_embed_image(file))
-        elif file.name == VERDICT:
-            drill = json.loads(file.read_text())
-            command = str(drill.get("command", command))
-        elif file.suffix == ".txt":
-            log = file.read_text(encoding="utf-8")
-    return EvidenceView(log[-LOG_MAX_CHARS:], len(log) > LOG_MAX_CHARS, tuple(pictures), drill, command)
+    files = [folder / name for name in one.evidence]
+    logs = [file for file in files if file.suffix == ".txt"]
+    log = logs[-1].read_text(encoding="utf-8") if logs else ""
+    pictures = tuple(_embed_image(file) for file in files if file.suffix in MEDIA_TYPES)
+    drill = next(reversed(read_drills([one], folder).values()), None)
+    return EvidenceView(
+        log[-LOG_MAX_CHARS:], len(log) > LOG_MAX_CHARS, pictures, drill, drill.command if drill else one.command
+    )
 
 
 def _embed_image(picture: Path) -> str:

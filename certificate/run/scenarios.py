@@ -1,6 +1,5 @@
 """Collects the result of each scenario from the phases of its test."""
 
-import json
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -13,14 +12,14 @@ from pytest_bdd.scenario import scenario_wrapper_template_registry
 from certificate.attribution import list_broken_promises
 from certificate.features import Scenario, applies_to, get_tags, list_scenarios
 from certificate.output.evidence import Evidence
-from certificate.output.page import RESULTS
 from certificate.promises import read
 from certificate.record import ScenarioRecord
 from certificate.verdict import DRILL, NOT_REACHED, OWN_DRILL, classify_error, select_deciding_finding
 from common.verdict import Finding, Gap, NotTested, Verdict
 from environments.model import Environment
 from existing.cluster.session import SiteSession
-from results.names import VERDICT
+from results.drill_verdict import DrillVerdict
+from results.names import VERDICT, name_verdict
 from results.redaction import Redactor
 
 EVIDENCE = "evidence"  # the user property with which a scenario names a folder of evidence
@@ -83,8 +82,7 @@ class ScenarioResults:
             )
         if error is not None or call.when == "call":  # for `haproof.reporter`
             last, example = run.findings[-1], "".join(item.name.partition("[")[1:])
-            word = RESULTS.get(last.verdict, str(last.verdict))
-            vars(report)["result"] = (f"{scenario.name} {example}".rstrip(), word, last.reason)
+            vars(report)["result"] = (f"{scenario.name} {example}".rstrip(), name_verdict(last.verdict), last.reason)
         if error is not None and not isinstance(error, NotTested | pytest.skip.Exception):
             run.logs.append(f"-- {call.when} --\n{report.longreprtext}")
         if call.when == "teardown":
@@ -154,12 +152,12 @@ def _read_drills(run: ScenarioRun) -> tuple[list[Finding], list[str]]:
     findings, broken = [], []
     for file in (folder / VERDICT for folder in run.folders):
         try:
-            drill = json.loads(file.read_text())
-            findings.append(Finding(Verdict(drill["verdict"]), drill["reason"]))
-            broken += drill.get("broken", ())
+            drill = DrillVerdict.read(file)
+            findings.append(Finding(drill.verdict, drill.reason))
+            broken += drill.broken
         except FileNotFoundError:
             continue  # the evidence is not that of a drill, or the drill did not start
-        except (OSError, ValueError, KeyError) as error:
+        except (OSError, ValueError) as error:
             findings.append(Finding(Verdict.INCONCLUSIVE, f"{file} cannot be read: {type(error).__name__}: {error}"))
     return findings, broken
 

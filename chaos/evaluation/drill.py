@@ -17,7 +17,7 @@ from chaos.evaluation.loss import get_heal_s
 from chaos.evaluation.readings import RecordReadings
 from chaos.evaluation.service import Measurements, ServiceResult
 from chaos.evaluation.updates import summarize_updates
-from chaos.evaluation.waits import Wait, measure_waits
+from chaos.evaluation.waits import measure_waits
 from chaos.evaluation.writes import WriteSummary, summarize_writes
 from chaos.record.history import (
     CPU_TIME,
@@ -36,6 +36,7 @@ from common.verdict import Finding, Verdict
 from health.part_state import NO_RESPONSE
 from results.impact import NOT_DRAINED
 from results.names import WATCHED, get_service_order
+from results.waits import Wait
 
 # A change in the state of these parts does not mean that the target itself detected the fault.
 EXTERNAL_CHECKS = {"machines", "restarts", "endpoints", "site", "page caches", "MetalLB", "clock", CPU_TIME}

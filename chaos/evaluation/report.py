@@ -2,16 +2,14 @@
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import asdict
+from functools import partial
 from io import StringIO
 from pathlib import Path
-from typing import Any
 
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
 from rich.table import Table
 
-from certificate.output import page
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.loss import get_response_max_s, is_delay_only
 from chaos.evaluation.outages import Outage
@@ -24,9 +22,9 @@ from chaos.record.help import read_help
 from chaos.record.history import FIRST_ATTEMPT, LOGS, PREDICTION, History, StateChange
 from chaos.record.scenario import read_scenario
 from common.digests import FILES, list_digests
-from common.formats import FORMAT
 from common.verdict import Verdict
-from results.names import VERDICT, WATCHED, WRITE_NAMES, get_service_order, name_service
+from results.drill_verdict import DrillVerdict, StoredFault, StoredOutage, StoredRound, StoredService, StoredWrites
+from results.names import VERDICT, WATCHED, WRITE_NAMES, get_service_order, name_service, name_verdict
 from results.prediction import PredictedLoss
 from results.waits import SHOPPERS, describe_waits
 
@@ -41,121 +39,102 @@ def write_report(folder: Path) -> DrillResult:
 
     The result comes first, so that it exists even if the others fail.
     """
+    from certificate.output import page  # noqa: PLC0415 - Jinja would delay the commands that write no page
+
     history = History.read(folder)
     result = evaluate_record(history)
-    verdict = build_verdict(history, result) | {FILES: list_digests(folder.glob("*.jsonl"))}
-    (folder / VERDICT).write_text(json.dumps(verdict, indent=2) + "\n")
+    verdict = build_verdict(history, result).model_copy(update={FILES: list_digests(folder.glob("*.jsonl"))})
+    verdict.write(folder / VERDICT)
     (folder / PICTURE).write_text(render_svg(history, result), encoding="utf-8")
     (folder / PAGE).write_text(page.render_drill(verdict, folder / PICTURE), encoding="utf-8")
     return result
 
 
-def build_verdict(history: History, result: DrillResult) -> dict[str, Any]:
-    """The result for programs; times in seconds since the drill started. Its keys are the same in all versions."""
-    header, until_s = history.header, history.ended_s
-    visitors = measure_impact(history, result)
-    return {
-        "format": FORMAT,
-        "drill": header.drill,
-        "scenario": read_scenario(history),
-        "environment": header.environment,
-        "seed": header.seed,
-        "command": header.command,
-        "began": header.began.isoformat(),
-        "verdict": result.finding.verdict,
-        "reason": result.finding.reason,
-        "cause": result.cause,
-        "unmeasured": [doubt.describe(history) for doubt in result.unmeasured],
-        "intervals_s": measure_resolution_s(history),
-        "splits": describe_splits(history, result.faults),
-        "rates": describe_rates(history),
-        "first_attempt": _read_state(history, FIRST_ATTEMPT),
-        "broken": _list_broken(result),
-        "help": read_help(history),
-        "visitors": {"sentence": visitors.sentence, **asdict(visitors)},
-        **({"predicted": predicted.to_record()} if (predicted := _read_prediction(history)) else {}),
-        "rounds": [
-            {
-                "component": impact.component,
-                "machines": impact.machines,
-                "visitors": str(impact.worst or "not measured"),
-                "allowed_s": impact.worst.allowed_s if impact.worst else None,
-                "hosts": impact.hosts,
-                "loss": impact.worst and asdict(impact.worst),
-                **({"readers": asdict(impact.readers)} if impact.readers else {}),
-            }
+def build_verdict(history: History, result: DrillResult) -> DrillVerdict:
+    """The result for programs."""
+    header, prediction = history.header, _read_state(history, PREDICTION)
+    return DrillVerdict(
+        drill=header.drill,
+        scenario=read_scenario(history),
+        environment=header.environment,
+        seed=header.seed,
+        command=header.command,
+        began=header.began.isoformat(),
+        verdict=result.finding.verdict,
+        reason=result.finding.reason,
+        cause=result.cause,
+        unmeasured=tuple(doubt.describe(history) for doubt in result.unmeasured),
+        intervals_s=measure_resolution_s(history),
+        splits=tuple(describe_splits(history, result.faults)),
+        rates=describe_rates(history),
+        first_attempt=_read_state(history, FIRST_ATTEMPT),
+        broken=_list_broken(result),
+        help=tuple(read_help(history)),
+        visitors=measure_impact(history, result),
+        predicted=PredictedLoss(**json.loads(prediction)) if prediction else None,
+        rounds=tuple(
+            StoredRound(
+                **vars(impact),
+                visitors=str(impact.worst or "not measured"),
+                allowed_s=impact.worst.allowed_s if impact.worst else None,
+                loss=impact.worst,
+            )
             for impact in measure_rounds(history, result)
-        ],
-        "detected_s": result.detected_s,
-        "redundant_s": result.redundant_s,
-        "faults": [
-            {
-                "fault": fault.name,
-                "targets": fault.targets,
-                "injected_s": fault.inject_began_s - header.at_s,
-                "healed_s": None if fault.heal_ended_s is None else fault.heal_ended_s - header.at_s,
-            }
+        ),
+        detected_s=result.detected_s,
+        redundant_s=result.redundant_s,
+        faults=tuple(
+            StoredFault(
+                fault=fault.name,
+                targets=fault.targets,
+                injected_s=fault.inject_began_s - header.at_s,
+                healed_s=None if fault.heal_ended_s is None else fault.heal_ended_s - header.at_s,
+            )
             for fault in result.faults
-        ],
-        "layers": {
-            service.name: {
-                "verdict": service.finding.verdict,
-                "reason": service.finding.reason,
-                "unavailable_s": service.down_s,
-                "partial_s": service.partial_s,
-                "restored_s": service.restored_s,
-                "allowed_s": service.allowed_s,
-                "silence_allowed_s": service.down_allowed_s,
-                "excess": service.excess,
-                "formula": service.applied.formula if service.applied else None,
-                "outages": [
-                    {
-                        "began_s": outage.began_s - header.at_s,
-                        "length_s": outage.length_s(until_s),
-                        "error_s": outage.error_s,
-                        "over": outage.ended_s is not None,
-                        "total": outage.total,
-                        "asked": outage.requests,
-                        "failed": outage.failed,
-                        "owed_to": causes,
-                        "errors": dict(outage.errors),
-                        "forgiven": outage is service.forgiven,
-                    }
-                    for outage, causes in zip(service.outages, service.causes, strict=True)
-                ],
-            }
-            for service in _sort_services(result)
-        },
-        "writes": {
-            summary.item_type: {
-                "tried": summary.tried,
-                "acknowledged": summary.acknowledged,
-                "lost": summary.lost,
-                "unsaved": summary.unsaved,
-                "duplicated": summary.duplicated,
-                "corrupted": summary.corrupted,
-                "checked": summary.checked,
-                "oversold": summary.oversold,
-            }
-            for summary in result.writes
-        },
-        "waits": [asdict(wait) for wait in result.waits],
-    }
+        ),
+        layers={service.name: _convert_service(history, service) for service in _sort_services(result)},
+        writes={summary.item_type: StoredWrites(**vars(summary)) for summary in result.writes},
+        waits=result.waits,
+    )
 
 
-def _list_broken(result: DrillResult) -> list[str]:
+def _convert_service(history: History, service: ServiceResult) -> StoredService:
+    return StoredService(
+        verdict=service.finding.verdict,
+        reason=service.finding.reason,
+        unavailable_s=service.down_s,
+        partial_s=service.partial_s,
+        restored_s=service.restored_s,
+        allowed_s=service.allowed_s,
+        silence_allowed_s=service.down_allowed_s,
+        excess=service.excess,
+        formula=service.applied.formula if service.applied else None,
+        outages=tuple(
+            StoredOutage(
+                began_s=outage.began_s - history.header.at_s,
+                length_s=outage.length_s(history.ended_s),
+                error_s=outage.error_s,
+                over=outage.ended_s is not None,
+                total=outage.total,
+                asked=outage.requests,
+                failed=outage.failed,
+                owed_to=causes,
+                errors=dict(outage.errors),
+                forgiven=outage is service.forgiven,
+            )
+            for outage, causes in zip(service.outages, service.causes, strict=True)
+        ),
+    )
+
+
+def _list_broken(result: DrillResult) -> tuple[str, ...]:
     """The services that have broken a rule of their own, and WHOLE_DRILL for any other broken rule."""
-    own = [one for one in result.services if one.finding not in result.drill_findings]
-    findings = [(one.name, one.finding) for one in own if not one.name.startswith(WATCHED)]
+    services = [one for one in result.services if one.finding not in result.drill_findings]
+    findings = [(one.name, one.finding) for one in services if not one.name.startswith(WATCHED)]
     waits = (wait.judge(wait.allowed_s) for wait in result.waits if wait.allowed_s is not None)
     writes = (summary.finding for summary in result.writes)
     findings += [(WHOLE_DRILL, finding) for finding in (*result.drill_findings, *waits, *writes)]
-    return list(dict.fromkeys(name for name, finding in findings if finding.verdict is Verdict.REFUTED))
-
-
-def _read_prediction(history: History) -> PredictedLoss | None:
-    texts = [change.state for change in history.select(StateChange) if change.subject == PREDICTION]
-    return PredictedLoss(**json.loads(texts[0])) if texts else None
+    return tuple(dict.fromkeys(name for name, finding in findings if finding.verdict is Verdict.REFUTED))
 
 
 def format_result(history: History, result: DrillResult) -> str:
@@ -170,47 +149,49 @@ def print_result(history: History, result: DrillResult, console: Console, *, ver
 
     `verbose` adds every outage, and how the time limits were computed.
     """
-    header, visitors = history.header, measure_impact(history, result)
+    header, verdict = history.header, build_verdict(history, result)
+    visitors, say = verdict.visitors, partial(console.print, highlight=False)
+    assert visitors
     named = ", ".join(visitors.machines) if len(visitors.machines) < MACHINES_MAX else visitors.component
     fault = f"{' and '.join(visitors.faults)} of {named}" if visitors.faults else "no fault"
-    console.print(visitors.sentence, style="bold", highlight=False)
-    console.print(
-        f"{header.drill} on {header.environment}, {header.began:%Y-%m-%d %H:%M} UTC: {fault}", highlight=False
-    )
-    if predicted := _read_prediction(history):
-        console.print(predicted.explain_miss(visitors) or f"Predicted: {predicted}.", highlight=False)
-    if scenario := read_scenario(history):
-        console.print(f"\n{scenario}", highlight=False, markup=False, emoji=False)
+    say(visitors.sentence, style="bold")
+    say(f"{header.drill} on {header.environment}, {header.began:%Y-%m-%d %H:%M} UTC: {fault}")
+    if verdict.predicted:
+        say(verdict.predicted.explain_miss(visitors) or f"Predicted: {verdict.predicted}.")
+    if verdict.scenario:
+        say(f"\n{verdict.scenario}", markup=False, emoji=False)
     console.print(_build_table(result))
     if len({fault.targets for fault in result.faults}) >= MACHINES_MAX or len(visitors.hosts) > 1:
         console.print(_build_round_table(history, result))
-        for line in _describe_readers_by_round(history, result):
-            console.print(line, highlight=False)
+        for one in verdict.rounds:
+            if one.readers and one.readers.noticed:
+                say(f"{', '.join(one.hosts or one.machines)}: {one.readers.sentence}")
+    for line in describe_watched(verdict):
+        say(line, markup=False, emoji=False)
     details = _describe_outages(history, result) if verbose else ()
-    for service in (one for one in result.services if one.name.startswith(WATCHED)):
-        is_measured = bool(service.outages) or service.finding.verdict is Verdict.PROVEN
-        line = describe_watched(service.name, service.down_s, service.partial_s, is_measured=is_measured)
-        console.print(line, highlight=False, markup=False, emoji=False)
     for line in [*_describe_waits(result), *_describe_lost_writes(result), *_describe_forgiven(result), *details]:
-        console.print(line, highlight=False)
-    for line in _list_notes(history, result):
-        console.print(line, highlight=False, markup=False, emoji=False)
-    verdict = page.RESULTS.get(result.finding.verdict, str(result.finding.verdict))
-    reason = f": {result.finding.reason}" if result.finding.reason else ""
-    console.print(f"Result: {verdict}{reason}", style="bold", highlight=False, markup=False)
-    if result.cause:
-        console.print(f"Cause: {result.cause}", highlight=False, markup=False, emoji=False)
+        say(line)
+    for line in _list_notes(verdict):
+        say(line, markup=False, emoji=False)
+    reason = f": {verdict.reason}" if verdict.reason else ""
+    say(f"Result: {name_verdict(verdict.verdict)}{reason}", style="bold", markup=False)
+    if verdict.cause:
+        say(f"Cause: {verdict.cause}", markup=False, emoji=False)
     # Not wrapped, so that they can be copied.
     for label, name in (("Logs", LOGS), ("Report", PAGE)):
         if history.folder and (history.folder / name).exists():
-            console.print(f"{label}: {history.folder / name}", highlight=False, soft_wrap=True)
-    console.print(f"Repeat: {header.command}", highlight=False, soft_wrap=True)
+            say(f"{label}: {history.folder / name}", soft_wrap=True)
+    say(f"Repeat: {header.command}", soft_wrap=True)
 
 
-def describe_watched(service: str, down_s: float, partial_s: float, *, is_measured: bool) -> str:
-    """What another application has lost, in one line."""
-    lost = [f"{word} {length_s:.0f} s" for word, length_s in (("down", down_s), ("some errors", partial_s)) if length_s]
-    return f"{name_service(service)}: {', '.join(lost) or ('no outage' if is_measured else 'not measured')}"
+def describe_watched(verdict: DrillVerdict) -> Iterator[str]:
+    """A line for each other application, with what that application has lost."""
+    for name, one in verdict.layers.items():
+        if name.startswith(WATCHED):
+            losses = (("down", one.unavailable_s), ("some errors", one.partial_s))
+            lost = ", ".join(f"{word} {length_s:.0f} s" for word, length_s in losses if length_s)
+            is_measured = one.outages or one.verdict is Verdict.PROVEN
+            yield f"{name_service(name)}: {lost or ('no outage' if is_measured else 'not measured')}"
 
 
 def _build_table(result: DrillResult) -> Table:
@@ -229,7 +210,7 @@ def _build_table(result: DrillResult) -> Table:
                 name_service(service.name),
                 _format_loss(service.down_s, service.down_allowed_s),
                 _format_loss(service.partial_s, service.allowed_s),
-                page.RESULTS.get(verdict, str(verdict)),
+                name_verdict(verdict),
             )
     return table
 
@@ -252,13 +233,6 @@ def _build_round_table(history: History, result: DrillResult) -> Table:
     return table
 
 
-def _describe_readers_by_round(history: History, result: DrillResult) -> Iterator[str]:
-    """The rounds of which readers of cached pages noticed something."""
-    for impact in measure_rounds(history, result):
-        if impact.readers and impact.readers.noticed:
-            yield f"{', '.join(impact.hosts or impact.machines)}: {impact.readers.sentence}"
-
-
 def _sort_services(result: DrillResult) -> Sequence[ServiceResult]:
     """First the services that visitors use."""
     return sorted(result.services, key=lambda one: get_service_order(one.name))
@@ -270,14 +244,14 @@ def _format_loss(lost_s: float, allowed_s: float | None) -> str:
     return f"{lost_s:.1f} s" if allowed_s is None else f"{lost_s:.1f} s of {allowed_s:g} s"
 
 
-def _list_notes(history: History, result: DrillResult) -> Iterator[str]:
-    yield from (f"Not measured: {doubt.describe(history)}" for doubt in result.unmeasured[:UNMEASURED_MAX])
-    yield from (f"Split: {text}" for text in describe_splits(history, result.faults))
-    if rates := describe_rates(history):
-        yield f"Rates: {rates}"
-    if doubt := _read_state(history, FIRST_ATTEMPT):
-        yield f"First attempt: inconclusive: {doubt}"
-    yield from (f"Help: {text}" for text in read_help(history))
+def _list_notes(verdict: DrillVerdict) -> Iterator[str]:
+    yield from (f"Not measured: {text}" for text in verdict.unmeasured[:UNMEASURED_MAX])
+    yield from (f"Split: {text}" for text in verdict.splits)
+    if verdict.rates:
+        yield f"Rates: {verdict.rates}"
+    if verdict.first_attempt:
+        yield f"First attempt: inconclusive: {verdict.first_attempt}"
+    yield from (f"Help: {text}" for text in verdict.help)
 
 
 def _read_state(history: History, subject: str) -> str:
@@ -287,7 +261,7 @@ def _read_state(history: History, subject: str) -> str:
 def _describe_waits(result: DrillResult) -> Iterator[str]:
     """For lost hosts, and with shoppers."""
     if any(fault.host for fault in result.faults) or any(wait.people == SHOPPERS for wait in result.waits):
-        yield from (f"Longest wait {line}" for line in describe_waits(map(asdict, result.waits)))
+        yield from (f"Longest wait {line}" for line in describe_waits(result.waits))
 
 
 def _describe_lost_writes(result: DrillResult) -> Iterator[str]:

@@ -1,45 +1,17 @@
 """How long shoppers and editors waited in each round: from a first attempt until one of theirs was confirmed."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 
 from chaos.evaluation.doubt import find_covering, find_disturbances
 from chaos.evaluation.injected import InjectedFault, group_rounds
 from chaos.record.history import ORDER, History, TimeLimit, WriteResult
-from common.verdict import Finding, Verdict
 from results.services import PAGES
 from results.timers import EDITOR_TIMEOUT_S
 from results.tolerances import PAGE_RESPONSE_MAX_S
-from results.waits import EDITORS, SHOPPERS
+from results.waits import EDITORS, SHOPPERS, Wait
 
 PEOPLE = {ORDER: SHOPPERS, "post": EDITORS, "upload": EDITORS}  # by what they write
 ORDER_MAX_S = 3 * PAGE_RESPONSE_MAX_S  # the cart, the checkout, and the order
-
-
-@dataclass(frozen=True)
-class Wait:
-    """The longest wait of some `people` in the round that hit `subject`, a host or machines.
-
-    Without `is_over`, the record ends first. `doubt` says why this computer may be its cause. `allowed_s` follows from
-    the target's timers; only shoppers have it, as the services of editors have limits of their own.
-    """
-
-    subject: str
-    people: str
-    seconds: float
-    is_over: bool = True
-    doubt: str = ""
-    allowed_s: float | None = None
-
-    def judge(self, limit_s: float) -> Finding:
-        """Whether they went on within `limit_s`."""
-        if self.is_over and self.seconds <= limit_s:
-            return Finding(Verdict.PROVEN)
-        waited = f"{'' if self.is_over else 'at least '}{self.seconds:.1f} s"
-        reason = f"after the fault at {self.subject}, {self.people} waited {waited}; expected at most {limit_s:g} s"
-        if self.doubt:
-            return Finding(Verdict.INCONCLUSIVE, f"{reason}; but {self.doubt}")
-        return Finding(Verdict.REFUTED if self.seconds > limit_s else Verdict.INCONCLUSIVE, reason)
 
 
 def measure_waits(history: History, faults: Sequence[InjectedFault]) -> tuple[Wait, ...]:

@@ -1,18 +1,15 @@
 """What the terminal shows of a site that haproof did not build: its drills."""
 
-import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from certificate.output.page import RESULTS
 from chaos.evaluation.report import describe_watched
 from common.verdict import Finding, Verdict
 from existing.advice.text import wrap
 from existing.cluster.facts import SiteFacts
 from existing.cluster.weak_points import explain_dependence
-from results.impact import Impact
-from results.names import VERDICT, WATCHED
-from results.prediction import PredictedLoss
+from results.drill_verdict import DrillVerdict
+from results.names import VERDICT, name_verdict
 
 HEADINGS = ("machine", "down by", "predicted", "visitors", "lost writes", "result")
 
@@ -35,17 +32,12 @@ def format_machine_table(results: Mapping[str, Path | Finding], facts: SiteFacts
 def _describe_result(name: str, result: Path | Finding, facts: SiteFacts) -> tuple[tuple[str, ...], str]:
     if isinstance(result, Finding):
         return (name, "-", "-", "-", "-", str(result.verdict)), result.reason
-    drill = json.loads((result / VERDICT).read_text())
-    impact, writes, verdict = Impact.read(drill), drill["writes"].values(), Verdict(drill["verdict"])
-    lost = sum(len(one["lost"]) + len(one["corrupted"]) for one in writes)
-    is_counted = writes and drill["redundant_s"] is not None  # otherwise the drill did not read them
-    predicted = PredictedLoss.read(drill)
-    notes = [add_weak_point(drill["reason"], facts, name) if verdict is Verdict.REFUTED else drill["reason"]]
+    drill = DrillVerdict.read(result / VERDICT)
+    impact, predicted, writes = drill.visitors, drill.predicted, drill.writes.values()
+    lost = sum(len(one.lost) + len(one.corrupted) for one in writes)
+    is_counted = writes and drill.redundant_s is not None  # otherwise the drill did not read them
+    notes = [add_weak_point(drill.reason, facts, name) if drill.verdict is Verdict.REFUTED else drill.reason]
     notes += [predicted.explain_miss(impact)] if predicted and impact else []
-    for service, one in drill["layers"].items():
-        if service.startswith(WATCHED):
-            is_measured = bool(one["outages"]) or one["verdict"] == Verdict.PROVEN
-            notes.append(describe_watched(service, one["unavailable_s"], one["partial_s"], is_measured=is_measured))
     return (
         name,
         f"{'power' if impact.hosts else impact.faults[0].split()[0]}, {impact.held_s:.0f} s"
@@ -53,6 +45,6 @@ def _describe_result(name: str, result: Path | Finding, facts: SiteFacts) -> tup
         else "-",
         predicted.brief if predicted else "-",
         str(impact.worst).removeprefix("visitors ") if impact and impact.worst else "-",
-        f"{lost} of {sum(one['acknowledged'] for one in writes)}" if is_counted else "-",
-        RESULTS.get(verdict, str(verdict)),
-    ), "\n".join(notes)
+        f"{lost} of {sum(one.acknowledged for one in writes)}" if is_counted else "-",
+        name_verdict(drill.verdict),
+    ), "\n".join([*notes, *describe_watched(drill)])

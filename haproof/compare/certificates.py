@@ -2,12 +2,11 @@
 
 from pathlib import Path
 
-from certificate.history.archive import TESTED
 from certificate.history.figures import RECOVERY_POINT, RECOVERY_TIME, RESTORE_FILE, SCENARIO_DURATION
 from certificate.history.setup import Setup
 from certificate.output import attestation
 from certificate.record import FILE, Record, ScenarioRecord
-from certificate.verdict import Outcome
+from certificate.verdict import TESTED, Outcome
 from common import verdict
 from common.verdict import Verdict
 from haproof.compare.drills import read_result
@@ -25,7 +24,7 @@ def read_certificate(folder: Path) -> Run:
         # How long a check takes is nothing that visitors notice, and a backup's age depends on the time of the run.
         if not name.endswith((SCENARIO_DURATION, RECOVERY_POINT)):
             run.add({name: value}, {}, name.rpartition(": ")[0])
-    if not any(Path(name).name == RESTORE_FILE for scenario in record.scenarios for name in scenario.evidence):
+    if not any(scenario.list_evidence(RESTORE_FILE) for scenario in record.scenarios):
         run.exempt |= {RECOVERY_TIME} - run.figures.keys()
     for row in record.promises:
         name = f"promise {row.promise.id}: {FAILS_BY_DESIGN}"
@@ -46,7 +45,7 @@ def read_certificate(folder: Path) -> Run:
 def _add_scenario(run: Run, scenario: ScenarioRecord) -> None:
     """A failure or a gap of its drill is not repeated for the scenario."""
     drills = []
-    for name in (name for name in scenario.evidence if Path(name).name == VERDICT):
+    for name in scenario.list_evidence():
         file = run.folder / name
         if file.is_file() and file.resolve().is_relative_to(run.folder.resolve()):
             drills.append(read_result(file.parent)[0])

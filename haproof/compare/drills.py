@@ -4,28 +4,21 @@ import json
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 from certificate.history import setup
-from certificate.history.archive import TESTED
 from certificate.history.figures import collect_drill_figures
 from certificate.history.noise import ALL_ROUNDS, COUNT, INCIDENTS, SHOPPERS_WAIT, SLOWEST_PAGE
 from certificate.history.setup import Setup
+from certificate.verdict import TESTED
 from chaos.record import history
-from common.digests import FILES, find_damaged
+from common.digests import find_damaged
 from common.formats import explain_newer
 from common.verdict import Verdict
 from haproof.compare.runs import FAILED, OUTAGE, Gap, Run, RunsUnreadable
-from results.impact import Impact
+from results.drill_verdict import DrillVerdict
 from results.names import VERDICT
 from results.timers import SETTINGS, TIMERS
 from results.waits import SHOPPERS
-from results.writes import describe_writes
-
-WRITES = {
-    f"writes lost or damaged, {INCIDENTS}": ("lost", "corrupted", "duplicated", "oversold"),
-    f"writes lost after the last checkpoint, {COUNT}": ("unsaved",),
-}
 
 
 def read_drill(folder: Path) -> Run:
@@ -52,11 +45,11 @@ def read_result(folder: Path) -> tuple[Run, Mapping[str, str]]:
     if not file.exists():  # the drill was killed
         return _evaluate(folder), {}
     try:
-        verdict = json.loads(file.read_bytes())
-        if why := explain_newer(verdict.get("format")):
+        if why := explain_newer(json.loads(file.read_bytes()).get("format")):
             raise RunsUnreadable(f"{file} cannot be read: {why}")
-        run, digests = _convert_verdict(folder, verdict), dict(verdict.get(FILES, {}))
-    except (ValueError, LookupError, TypeError, AttributeError):
+        verdict = DrillVerdict.read(file)
+        run, digests = _convert_verdict(folder, verdict), verdict.files
+    except (ValueError, AttributeError):
         if not (folder / history.FILE).exists():
             raise
         run, digests = _evaluate(folder), {}
@@ -72,47 +65,50 @@ def _evaluate(folder: Path) -> Run:
     return _convert_verdict(folder, build_verdict(record, evaluate_record(record)))
 
 
-def _convert_verdict(folder: Path, verdict: Mapping[str, Any]) -> Run:
-    drill, result = verdict["drill"], Verdict(verdict["verdict"])
-    run = Run(folder, "drill", str(verdict["environment"]), timers=_read_timers(folder))
+def _convert_verdict(folder: Path, verdict: DrillVerdict) -> Run:
+    drill, result = verdict.drill, verdict.verdict
+    run = Run(folder, "drill", verdict.environment, timers=_read_timers(folder))
     figures = {f"{drill}: {FAILED}": float(result is Verdict.REFUTED)} if result in TESTED else {}
-    if result is Verdict.PROVEN or verdict["redundant_s"] is not None:  # otherwise its outages are cut short
+    if result is Verdict.PROVEN or verdict.redundant_s is not None:  # otherwise its outages are cut short
         layers = {
             name: layer
-            for name, layer in verdict["layers"].items()
-            if Verdict(layer["verdict"]) in TESTED and all(outage.get("over", True) for outage in layer["outages"])
+            for name, layer in verdict.layers.items()
+            if layer.verdict in TESTED and all(outage.over for outage in layer.outages)
         }
         # What visitors noticed is known only if each of their services was measured.
         unknown = {} if result in TESTED else {"visitors": None, "redundant_s": None}
-        figures |= collect_drill_figures({**verdict, "layers": layers, **unknown})
+        figures |= collect_drill_figures(verdict.model_copy(update={"layers": layers, **unknown}))
         figures |= {} if unknown else {f"{drill}: {name}": value for name, value in _collect_delays(verdict)}
-    writes = verdict.get("writes", {}).values()
-    is_checked = writes and all(one.get("checked", result is Verdict.PROVEN) for one in writes)
-    for name, keys in WRITES.items():
-        if (count := sum(len(one.get(key, ())) for one in writes for key in keys)) or is_checked:
+    writes = verdict.writes.values()
+    is_checked = writes and all(result is Verdict.PROVEN if one.checked is None else one.checked for one in writes)
+    for name, count in (
+        (f"writes lost or damaged, {INCIDENTS}", verdict.wrong_writes),
+        (f"writes lost after the last checkpoint, {COUNT}", sum(len(one.unsaved) for one in writes)),
+    ):
+        if count or is_checked:
             figures[f"{drill}: {name}"] = count
-    conditions = {"scenario": verdict.get("scenario", ""), "faults": sorted({f["fault"] for f in verdict["faults"]})}
+    conditions = {"scenario": verdict.scenario, "faults": sorted({one.fault for one in verdict.faults})}
     if drill.startswith("schedule-"):  # such a name has only the seed
-        conditions["faults"] = verdict["command"].partition("chaos ")[2].partition(" --env")[0]
+        conditions["faults"] = verdict.command.partition("chaos ")[2].partition(" --env")[0]
     run.add(figures, conditions, drill)
     # Which services have a limit depends on the machine that the fault hits.
-    run.exempt = {f"{drill}: {name}{OUTAGE}" for name, layer in verdict["layers"].items() if layer["allowed_s"] is None}
-    lost = describe_writes(verdict)
+    run.exempt = {f"{drill}: {name}{OUTAGE}" for name, layer in verdict.layers.items() if layer.allowed_s is None}
+    lost = verdict.lost_writes
     if result is Verdict.REFUTED or lost:
-        run.failures.append(f"{drill} in {folder}: {lost or verdict['reason']}")
+        run.failures.append(f"{drill} in {folder}: {lost or verdict.reason}")
     if result not in TESTED:
-        run.gaps.append(Gap(f"{drill} in {folder} is {result}: {verdict['reason']}", drill))
+        run.gaps.append(Gap(f"{drill} in {folder} is {result}: {verdict.reason}", drill))
     return run
 
 
-def _collect_delays(verdict: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
+def _collect_delays(verdict: DrillVerdict) -> Iterator[tuple[str, float]]:
     """What the longest outage does not show: pages that load slowly, the other rounds, and the waits of shoppers."""
-    if (impact := Impact.read(verdict)) and impact.worst:
+    if (impact := verdict.visitors) and impact.worst:
         yield SLOWEST_PAGE, max(loss.slow_s for loss in (impact.public, impact.inside) if loss)
-    losses = [one.get("loss") for one in verdict.get("rounds", ())]
-    if len(losses) > 1 and all(losses):
-        yield ALL_ROUNDS, sum(loss["down_s"] + loss["partial_s"] for loss in losses)
-    if waits_s := [wait["seconds"] for wait in verdict.get("waits", ()) if wait["people"] == SHOPPERS]:
+    losses = [one.loss for one in verdict.rounds if one.loss]
+    if len(losses) == len(verdict.rounds) > 1:
+        yield ALL_ROUNDS, sum(loss.down_s + loss.partial_s for loss in losses)
+    if waits_s := [wait.seconds for wait in verdict.waits if wait.people == SHOPPERS]:
         yield SHOPPERS_WAIT, max(waits_s)
 
 

@@ -1,6 +1,5 @@
 """A broken rule breaks the promise that it is about."""
 
-import json
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -39,7 +38,7 @@ def test_failed_drill_refutes_only_these_promises(tmp_path, drill, losses, broke
     judged = judge(
         replace(plan, intervals_s={one: plan.intervals_s[one] for one in (*PAGES, *READERS, *DATA)}), *losses
     )
-    (tmp_path / "verdict.json").write_text(json.dumps(build_verdict(judged.history, judged.result)))
+    build_verdict(judged.history, judged.result).write(tmp_path / "verdict.json")
     template = next(one for one in list_scenarios(FEATURES) if DRILLS[drill].when in [step.name for step in one.steps])
     results = ScenarioResults(Mock(stash={}), FEATURES)
     results._scenario_runs[Scenario.of(template)] = ScenarioRun([judged.result.finding], folders=[tmp_path])

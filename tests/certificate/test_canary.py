@@ -98,6 +98,7 @@ def write_drill_files(forms, evidence_folder, request):
     (folder / "history.jsonl").write_text(json.dumps({"error": forms}) + "\\n")
     (folder / "report.html").write_text("<pre>" + html.escape(forms))
     result = {"drill": "one", "verdict": "proven", "reason": "", "command": forms, "layers": {}, "redundant_s": None}
+    result |= {"environment": "seed", "faults": []}
     (folder / "verdict.json").write_text(json.dumps(result))
     (folder / "timeline.png").write_bytes(b"\\x89PNG\\xff" + forms.encode() + b"\\xff\\x00")
 """

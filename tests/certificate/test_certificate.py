@@ -35,6 +35,7 @@ from environments.load import find_environment, load_environment
 from environments.model import Environment, Machine
 from environments.roles import Role
 from haproof.commands.certificate import app
+from results.drill_verdict import DrillVerdict
 from results.redaction import Redactor
 from tests.load.test_load_generator import site, url
 from tests.support.neighbour import write_neighbour
@@ -51,6 +52,10 @@ STARTED = datetime(2026, 11, 23, 3, 0, tzinfo=UTC)
 DRILL = {
     "drill": "worker-power",
     "command": "python -m chaos run worker-power --chaos lab --seed 3",
+    "environment": "lab",
+    "verdict": "proven",
+    "reason": "",
+    "faults": [],
     "redundant_s": 51.0,
     "layers": {
         "vip": {
@@ -436,7 +441,7 @@ def test_noise_rarely_causes_false_alarms() -> None:
 
 
 def test_drill_figures_include_outage_and_recovery() -> None:
-    assert dict(collect_drill_figures(DRILL)) == {
+    assert dict(collect_drill_figures(DrillVerdict(**DRILL))) == {
         "worker-power: vip away, s": 40.3,
         "worker-power: whole again, s": 51.0,
     }
@@ -452,7 +457,7 @@ def test_scenario_figures_include_durations_of_passed_checks(folder: Path) -> No
         if verdict is not Verdict.PROVEN
     ]
     figures = collect_scenario_figures([drill, check, *others], folder)
-    assert figures == dict(collect_drill_figures(DRILL)) | {"Pods answer: took, s": 2.5}
+    assert figures == dict(collect_drill_figures(DrillVerdict(**DRILL))) | {"Pods answer: took, s": 2.5}
 
 
 def test_front_page_is_measured_only_if_it_responds() -> None:
@@ -684,7 +689,7 @@ def test_missing_evidence_does_not_prevent_certificate(project: Project) -> None
     [
         ({"verdict": "refuted", "reason": "back after 100 s"}, 1, Outcome.NOT_CERTIFIED, "failure"),
         ({"verdict": "inconclusive", "reason": "never probed"}, 6, Outcome.INCONCLUSIVE, "error"),
-        ({"reason": "cannot be read"}, 6, Outcome.INCONCLUSIVE, "error"),
+        ({"verdict": None, "reason": "cannot be read"}, 6, Outcome.INCONCLUSIVE, "error"),
     ],
 )
 def test_scenario_whose_steps_pass_is_no_kinder_than_its_drill(stored, code, outcome, element, project: Project):

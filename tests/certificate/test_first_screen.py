@@ -1,6 +1,5 @@
 """What a reader sees without a click: every loss, each reason once, and which figures are in doubt."""
 
-import json
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -14,8 +13,8 @@ from certificate.record import TOO_SLOW, MachineRecord, Notice, Record
 from certificate.worst_loss import describe_lost_writes
 from chaos.evaluation.report import build_verdict, format_result
 from common.verdict import Verdict
-from results.writes import summarize_writes
-from tests.support.drill_records import DATA, EDITORS, PAGES, READERS, SITE, Loss
+from results.drill_verdict import summarize_writes
+from tests.support.drill_records import DATA, EDITORS, PAGES, READERS, SITE, Loss, create_verdict
 from tests.support.planned_records import built, judge
 
 STORED = Record.read(Path(__file__).parents[1] / "samples/certificate-3")
@@ -37,7 +36,7 @@ def show(folder, *drills):
     for drill in drills:
         name, finding = drill.history.header.drill, drill.result.finding
         (folder / name).mkdir()
-        (folder / name / "verdict.json").write_text(json.dumps(build_verdict(drill.history, drill.result)))
+        build_verdict(drill.history, drill.result).write(folder / name / "verdict.json")
         fields = {"name": name, "tags": ("drill",), "verdict": finding.verdict, "reason": finding.reason}
         fields |= {"promises": tuple(row.promise.id for row in STORED.promises if row.promise.built)}
         scenarios.append(STORED.scenarios[0].model_copy(update=fields | {"evidence": (f"{name}/verdict.json",)}))
@@ -74,7 +73,7 @@ def test_writes_that_an_old_record_excuses_stand_beside_the_verdict(tmp_path):
     ],
 )
 def test_no_loss_is_claimed_only_for_drills_that_passed(verdict, found, line):
-    assert summarize_writes([{"drill": "it", "verdict": verdict, "writes": {"post": found}}]) == line
+    assert summarize_writes([create_verdict(drill="it", verdict=verdict, writes={"post": found})]) == line
 
 
 def test_slow_computer_is_named_once_and_its_figures_are_in_doubt(tmp_path):

@@ -1,9 +1,7 @@
 """The line of the verdict says the most that one failure costs visitors."""
 
-import json
 from dataclasses import asdict
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -15,8 +13,10 @@ from certificate.verdict import Outcome
 from certificate.worst_loss import describe_worst_loss
 from environments.load import find_environment, load_environment
 from results.impact import VisitorLoss
+from tests.support.drill_records import create_verdict
 
 UNTIL_BACK = "without srv-nfs01, WordPress is down until it is back"
+SCENARIO = Record.read(Path(__file__).parents[1] / "samples/certificate-2").scenarios[0]
 
 
 def load(name):
@@ -62,16 +62,16 @@ def test_data_nodes_without_a_copy_have_no_substitute_and_an_unused_tunnel_needs
     ],
 )
 def test_worst_single_loss_is_named(env, rounds, line, tmp_path):
-    (tmp_path / "verdict.json").write_text(json.dumps({"rounds": [create_round(*one) for one in rounds]}))
-    scenario = SimpleNamespace(is_own=False, evidence=("verdict.json", "log.txt"))
+    create_verdict(rounds=[create_round(*one) for one in rounds]).write(tmp_path / "verdict.json")
+    scenario = SCENARIO.model_copy(update={"evidence": ("verdict.json", "log.txt")})
     assert describe_worst_loss(env and load(env), [scenario], tmp_path).split() == line.split()
 
 
 def test_outage_that_only_the_repair_ended_has_no_length_of_its_own(tmp_path):
     lost = create_round("node2", 60)
     lost["loss"]["until_repaired"] = True
-    (tmp_path / "verdict.json").write_text(json.dumps({"rounds": [lost]}))
-    line = describe_worst_loss(None, [SimpleNamespace(is_own=False, evidence=("verdict.json",))], tmp_path)
+    create_verdict(rounds=[lost]).write(tmp_path / "verdict.json")
+    line = describe_worst_loss(None, [SCENARIO.model_copy(update={"evidence": ("verdict.json",)})], tmp_path)
     assert " ".join(line.split()) == "without node2, WordPress is down until it is back (60 s in the drill)"
 
 

@@ -199,7 +199,7 @@ def test_cause_names_the_dependency_the_pressure_and_who_answered():
         "seen as 5 \N{MULTIPLICATION SIGN} HTTP 500 from w through c between 62 and 66 s"
     )
     assert "\nCause: database reads" in format_result(history, result)
-    assert build_verdict(history, result)["layers"]["page/vip"]["outages"][0]["errors"] == {"HTTP 500": 5}
+    assert build_verdict(history, result).layers["page/vip"].outages[0].errors == {"HTTP 500": 5}
 
 
 @pytest.mark.parametrize(

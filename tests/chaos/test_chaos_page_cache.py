@@ -34,7 +34,7 @@ from health.built import CACHES, METALLB
 from health.part_state import HEALTHY_STATE, PartState
 from health.roles import RoleSnapshot
 from provisioning.session import Session
-from results.impact import Impact
+from results.drill_verdict import DrillVerdict
 from results.services import ORIGIN, READERS
 from results.timers import NO_OUTAGE, Timers
 from tests.chaos.test_chaos_fault import create_target
@@ -225,10 +225,10 @@ def record_healthy(drill):
 
 def test_result_tells_readers_from_people_who_need_wordpress():
     history = record_healthy("file-server-power")
-    verdict = build_verdict(history, evaluate(history))
+    verdict = build_verdict(history, evaluate(history)).model_dump()
     sentence = "Readers of cached pages noticed nothing. Visitors who need WordPress were without the site for 36"
     assert verdict["visitors"]["sentence"].startswith(sentence)
-    assert Impact.read(verdict).sentence == verdict["visitors"]["sentence"]
+    assert DrillVerdict(**verdict).visitors.sentence == verdict["visitors"]["sentence"]
     text = format_result(history, evaluate(history))
     assert "cached pages, LAN" in text
     assert "…" not in text
@@ -236,7 +236,7 @@ def test_result_tells_readers_from_people_who_need_wordpress():
 
 def test_readers_who_wait_while_others_are_served_are_reported():
     history = create_record("connector-power", [Loss(("reader/public",), 0.2, 8, (1, 2), how="wait")], "cached")
-    sentence = build_verdict(history, evaluate(history))["visitors"]["sentence"].replace("\N{NO-BREAK SPACE}", " ")
+    sentence = build_verdict(history, evaluate(history)).visitors.sentence.replace("\N{NO-BREAK SPACE}", " ")
     assert re.match(r"Readers of cached pages: at the public host, slow pages, (7\.[89]|8\.0) s\.", sentence)
 
 

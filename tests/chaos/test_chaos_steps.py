@@ -13,10 +13,10 @@ from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.injected import InjectedFault
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.service import ServiceResult
-from chaos.evaluation.waits import Wait
 from chaos.evaluation.writes import WriteSummary
 from chaos.limits import build_time_limit
 from common.verdict import Finding, Inconclusive, Verdict
+from results.waits import Wait
 from steps.drills import check_down_until_heal, check_downtime, uploads_wait, writes_kept
 from tests.chaos.test_chaos_fault import compute_budgets
 from tests.sabotage.features import FEATURES

@@ -11,11 +11,13 @@ from chaos.evaluation import report
 from chaos.evaluation.drill import evaluate_record
 from chaos.evaluation.visitors import measure_impact
 from chaos.record.history import Event, History, StateChange
+from results.drill_verdict import DrillVerdict
 from results.impact import Impact
 from results.names import name_component, name_service
 from tests.chaos.test_chaos_fault import ENVIRONMENT
 from tests.chaos.test_chaos_judgement import budget, failed_probes, history, power_cut, probes
 from tests.support.certified import LOST, events, write_drill
+from tests.support.drill_records import create_verdict
 
 ROLES = {machine.name: str(machine.role) for machine in ENVIRONMENT.machines}
 NO_OUTAGE = None
@@ -128,9 +130,9 @@ def test_verdict_contains_visitor_impact(tmp_path: Path) -> None:
     write_drill(tmp_path, "sql-power")
     verdict = json.loads((tmp_path / report.VERDICT).read_text())
     record = History.read(tmp_path)
-    assert Impact.read(verdict) == measure_impact(record, evaluate_record(record))
+    assert DrillVerdict(**verdict).visitors == measure_impact(record, evaluate_record(record))
     assert verdict["visitors"]["sentence"].endswith("of 105 s allowed; nothing took over.")
-    assert Impact.read({"drill": "of an earlier version"}) is None
+    assert create_verdict(drill="of an earlier version").visitors is None
 
 
 @pytest.mark.parametrize("name", LOST)

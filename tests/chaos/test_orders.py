@@ -65,7 +65,7 @@ def test_wait_counts_from_the_cut_through_all_attempts_of_one_shopper(wait_s, ho
     )
     assert f"Longest wait after the fault at pve2: shoppers {wait_s} s, editors" in format_result(history, result)
     assert "Split" not in format_result(history, result)
-    assert json.loads(json.dumps(build_verdict(history, result)))["waits"][0]["subject"] == "pve2"
+    assert json.loads(build_verdict(history, result).model_dump_json())["waits"][0]["subject"] == "pve2"
     if holds:
         people_go_on(result)
     else:

@@ -154,5 +154,5 @@ def test_withheld_probes_count_as_failed_in_the_figures():
 def test_result_has_the_coarsest_resolution():
     history = follow(create_record("data-node-power"), 1)
     verdict = build_verdict(history, evaluate(history))
-    assert (history.header.intervals_s["vip"], verdict["intervals_s"]["vip"]) == (0.2, 0.4)
-    assert "times, between 2.5 and 10" in verdict["rates"]
+    assert (history.header.intervals_s["vip"], verdict.intervals_s["vip"]) == (0.2, 0.4)
+    assert "times, between 2.5 and 10" in verdict.rates

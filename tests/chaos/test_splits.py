@@ -45,21 +45,21 @@ def write_row(machine, after_s, *, is_kept=True, error=""):
 def test_two_owners_are_named_and_must_not_outlast_the_repair(states, verdict, line):
     result = evaluate(history := record(*own(*states)))
     assert result.finding.verdict is verdict, result.finding.reason
-    (found,) = build_verdict(history, result)["splits"]
+    (found,) = build_verdict(history, result).splits
     assert line in found
 
 
 def test_rows_of_both_sides_must_be_kept():
     result = evaluate(history := record(*write_row("a", 20), *write_row("b", 20, is_kept=False)))
     assert result.finding.reason.endswith("acknowledged and lost: b 20")
-    assert build_verdict(history, result)["splits"] == ["during the fault, a and b accepted writes"]
+    assert build_verdict(history, result).splits == ("during the fault, a and b accepted writes",)
 
 
 def test_sql_node_that_refuses_writes_is_no_outage_of_the_database():
     refused = [event for at in range(5, 30) for event in write_row("b", at, is_kept=False, error="no cluster")]
     result = evaluate(history := record(*write_row("a", 20), *write_row("b", 1), *refused))
     assert result.finding.verdict is Verdict.PROVEN
-    assert build_verdict(history, result)["splits"] == ["during the fault, a accepted writes"]
+    assert build_verdict(history, result).splits == ("during the fault, a accepted writes",)
 
 
 def test_contested_address_may_not_fail_statements_for_the_whole_fault():

@@ -14,6 +14,7 @@ import pytest
 from markdown_it import MarkdownIt
 from typer.testing import CliRunner
 
+from certificate.output import page
 from certificate.record import Record
 from chaos import baseline, commands
 from chaos.evaluation import report
@@ -79,7 +80,7 @@ def drill(tmp_path, monkeypatch):
     monkeypatch.setattr(commands, "DrillRun", create_run)
     monkeypatch.setattr(commands, "datetime", SimpleNamespace(now=lambda _: next(times)))
     monkeypatch.setattr(report, "render_svg", lambda *_: "")
-    monkeypatch.setattr(report.page, "render_drill", lambda *_: "")
+    monkeypatch.setattr(page, "render_drill", lambda *_: "")
     monkeypatch.setattr(baseline, "list_components", lambda _: {"kubelet": lambda: target.kubelet})
     read_file = cache(lambda _text, read=baseline.read_file: read("my.toml", Redactor()))  # that takes longest
     monkeypatch.setattr(baseline, "read_file", lambda env, _: read_file(Path(env).read_text()))

@@ -11,6 +11,7 @@ from common.verdict import Gap, Verdict
 from load.capacity.result import WORKER_DOWN
 from load.capacity.traffic import Traffic
 from load.results.record import VISIT
+from results.impact import VisitorLoss
 from tests.compare.results import (
     LOST_POSTS,
     SAMPLES,
@@ -138,8 +139,8 @@ def test_pages_that_become_slow_in_a_drill_are_worse():
 @pytest.mark.parametrize(
     ("key", "create"),
     [
-        ("rounds", lambda s: [{"loss": {"down_s": lost_s, "partial_s": 0}} for lost_s in (190, s, s)]),
-        ("waits", lambda s: [{"people": "shoppers", "seconds": s}]),
+        ("rounds", lambda s: [{"loss": vars(VisitorLoss(lost_s, None, 0, None, 0, False))} for lost_s in (190, s, s)]),
+        ("waits", lambda s: [{"subject": "pve1", "people": "shoppers", "seconds": s}]),
     ],
 )
 def test_shorter_rounds_and_waits_of_shoppers_count(key, create):

@@ -10,12 +10,13 @@ import psutil
 from pydantic import AwareDatetime, BaseModel, ConfigDict
 
 from certificate.output.attestation import NotSigned, default_key, verify
-from certificate.output.page import RESULTS, DrillView, list_drills
+from certificate.output.page import DrillView, list_drills
 from certificate.record import CertificateUnreadable, Record
 from certificate.verdict import CORE, Outcome
 from chaos.drills import DRILLS
 from common.verdict import Gap, Verdict
 from results.impact import VisitorLoss
+from results.names import RESULTS
 from tests.suites.table import DESIGNS
 
 FILE = "docs/reference/results.jsonl"  # in docs/, where a new line is no change of the code
@@ -109,7 +110,7 @@ def _describe(drill: DrillView) -> Outage:
     readers = drill.impact.readers.worst if drill.impact and drill.impact.readers else None
     visitors = ": ".join(filter(None, (result, _shorten(drill.loss))))
     visitors += f"; {' '.join(drill.impact.editors.split())}" if drill.impact and drill.impact.editors else ""
-    return Outage(visitors=visitors, readers=_shorten(readers), writes=drill.lost_writes)
+    return Outage(visitors=visitors, readers=_shorten(readers), writes=drill.data.lost_writes)
 
 
 def _shorten(loss: VisitorLoss | None) -> str:

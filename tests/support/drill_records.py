@@ -29,6 +29,7 @@ from environments.load import find_environment, load_environment
 from environments.placement import place_machines
 from environments.roles import Role
 from health.roles import RoleSnapshot
+from results.drill_verdict import DrillVerdict
 from results.timers import Timers
 from steps.drills import DrillRunner
 from tests.chaos.test_chaos_steps import OF_NODES
@@ -233,6 +234,12 @@ def create_record(name, losses=(), env="lab", promised_s=(), services=(), round_
     for service in services:
         events += create_requests(service, WITH_CACHE_S[service], losses, faults_s, end_s)
     return History([*events, Phase(name="verification", at_s=end_s), Phase(name="end", at_s=end_s + 1)])
+
+
+def create_verdict(**fields):
+    """The verdict of a drill that passed, with the keys that all versions wrote, and with `fields`."""
+    least = {"drill": "one", "environment": "lab", "command": "", "verdict": "proven", "reason": ""}
+    return DrillVerdict.model_validate(least | {"redundant_s": None, "faults": [], "layers": {}} | fields)
 
 
 def evaluate(history):

@@ -12,8 +12,7 @@ from clients.proxmox import ProxmoxClient
 from common.poll import poll
 from environments.load import load_site
 from lab import provider
-from results.impact import Impact
-from results.prediction import PredictedLoss
+from results.drill_verdict import DrillVerdict
 from tests.support.home_site import FIRST, MIRROR, NAME, NODES, VMIDS
 from tests.target import test_home_site
 from tests.target.test_home_site import RECOVERY_TIMEOUT_S
@@ -64,8 +63,8 @@ def write_drain_file(site, timeout_s):
 def drill(owner, file, name):
     """Return what was predicted and what was measured."""
     assert owner.run(file, "chaos", "run", name, "--chaos", NAME)[0] == 0
-    result = json.loads(owner.find_newest(f"*Z-{name}/verdict.json").read_text())
-    return PredictedLoss.read(result), Impact.read(result)
+    result = DrillVerdict.read(owner.find_newest(f"*Z-{name}/verdict.json"))
+    return result.predicted, result.visitors
 
 
 def paste(owner, words, *nodes):

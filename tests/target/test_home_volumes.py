@@ -3,7 +3,6 @@
 `make long SUITE=volumes` runs this test in a new lab.
 """
 
-import json
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +12,7 @@ import requests
 
 from common.poll import DeadlineExceeded, poll
 from existing.advice.prediction import DETACH_S
-from results.impact import Impact
+from results.drill_verdict import DrillVerdict
 from results.prediction import RIGHT_WITHIN_S, RIGHT_WITHIN_SHARE
 from tests.support.home_site import FIRST, NAME, NODES, VIRTUAL_ADDRESS
 from tests.target import test_home_site
@@ -69,7 +68,7 @@ def test_attached_volume_stays_until_the_printed_taint_releases_it(owner, site):
                 FIRST,
                 f"kubectl --kubeconfig=/etc/kubernetes/admin.conf taint node {node} node.kubernetes.io/out-of-service-",
             )
-    loss = Impact.read(json.loads(owner.find_newest("*Z-own-long/verdict.json").read_text())).worst
+    loss = DrillVerdict.read(owner.find_newest("*Z-own-long/verdict.json")).visitors.worst
     measured_s = loss.down_s - (pasted_s - cut_s)
     owner.say(f"down for {loss.down_s:.0f} s, {measured_s:.0f} s of them after the taint; promised: {promised_s} s")
     assert loss.down_s > STUCK_S

@@ -7,8 +7,7 @@ import pytest
 from environments.load import find_environment, load_environment
 from environments.roles import Role
 from provisioning.session import open_session
-from results.impact import Impact
-from results.prediction import PredictedLoss
+from results.drill_verdict import DrillVerdict
 from tests.support.live_lab import wait_until_healthy
 from tests.target.test_owner import run
 
@@ -46,7 +45,7 @@ def test_kind_of_loss_is_predicted(machine, tmp_path, say):
     words = ("chaos", "run", f"machine-{machine.name}", f"--env={file}", "--chaos=mine", f"--out={tmp_path}")
     code, _ = run(say, "haproof", *words)
     result = json.loads(next(tmp_path.glob("mine/*/verdict.json")).read_text())
-    predicted, loss = PredictedLoss.read(result), Impact.read(result).worst
+    predicted, loss = DrillVerdict(**result).predicted, DrillVerdict(**result).visitors.worst
     if machine in (SQL, NFS):  # chaos.stop_after_s ends the drill
         assert (code, predicted.down_s, loss.kind) == (3, None, "down")
     elif machine not in LAB.cluster_machines:  # the cluster does not show what the site needs of it

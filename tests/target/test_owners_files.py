@@ -17,7 +17,7 @@ from certificate.verdict import Outcome
 from common.verdict import Verdict
 from environments.roles import Role
 from provisioning.session import open_session
-from results.impact import Impact
+from results.drill_verdict import DrillVerdict
 from tests.support.lab_plugins import LabSite
 from tests.support.live_lab import wait_until_healthy
 from tests.support.wheel import install_wheel
@@ -165,12 +165,12 @@ def test_lost_worker_gives_the_same_result_as_with_the_full_file(haproof, built,
     three_lines.write_text(three_lines.read_text() + more)
 
     assert haproof("chaos run worker-power --env my.toml --chaos lab")[0] == 0
-    full = Impact.read(read_drill(tmp_path, "worker-power"))
+    full = DrillVerdict(**read_drill(tmp_path, "worker-power")).visitors
     (worker,) = full.machines
     wait_until_healthy(built)
     assert haproof(f"chaos run machine-{worker} --env {three_lines.name} --chaos mine")[0] == 0
     result = read_drill(tmp_path, f"machine-{worker}")
-    short = Impact.read(result)
+    short = DrillVerdict(**result).visitors
 
     assert short.public.kind == full.inside.kind == "partial"
     assert short.public.length_s == pytest.approx(full.inside.length_s, abs=HEARTBEAT_S + CONTROLLER_INTERVAL_S)

@@ -14,6 +14,7 @@ from environments.roles import NAS_UNIT, Role
 from health.built import TargetState
 from provisioning.nas.place import MARKER
 from provisioning.session import open_session
+from results.drill_verdict import DrillVerdict
 from results.waits import SHOPPERS, describe_waits
 from tests.plugins.test_real_plugins import FOLDER, list_plugins
 from tests.support.lab_nas import find_site
@@ -97,7 +98,7 @@ def test_folder_of_another_target_fails_the_check(tmp_path):
 
 def test_shoppers_outlive_each_host(env, tmp_path, say):
     drill = run_drill(env, "hypervisor-lost", tmp_path)
-    for line in describe_waits(drill["waits"]):
+    for line in describe_waits(DrillVerdict(**drill).waits):
         say(line)
     assert drill["verdict"] == "proven", drill["reason"]
     assert drill["writes"]["order"]["acknowledged"] > 30
