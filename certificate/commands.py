@@ -1,41 +1,30 @@
-"""The work of the commands of `haproof certificate`."""
+"""The work of `haproof certificate verify` and `judge`."""
 
 import json
-import shlex
-import textwrap
 from datetime import UTC, datetime
-from itertools import pairwise
 from pathlib import Path
 
 import typer
-from rich.console import Console
-from rich.table import Table
 
-from certificate.history.archive import Archive, HistoryRun, select_usual
-from certificate.history.trend import EARLIER_RUNS_MIN, compare_figures
-from certificate.output.attestation import PUBLIC_KEY, known_keys, pinned_keys
-from certificate.output.attestation import verify as verify_folder
 from certificate.record import Record
 from certificate.verdict import Outcome
-from common.command import spell
 from common.duration import parse_duration_s
 from common.formats import FORMAT
-from environments.load import EnvironmentInvalid, find_environment, read_settings
+from common.text import fill
 
 CHANGED, UNKNOWN_KEY = 1, 3  # exit codes
 CLOCK_SKEW_S = 300
-WIDTH = 80
-EXAMPLE = Path(__file__).with_name("example.html")
-LETTERS = {"proven": "+", "refuted": "-", "inconclusive": "?", "not tested": "n"}
 
 
 def verify(folder: Path, env: str, max_age: str, key: list[Path] | None, *, as_json: bool) -> None:
     """Check a certificate; `max_age` is in hours or minutes, such as 36h. Raises BadParameter for another."""
+    from certificate.output import attestation  # noqa: PLC0415 - `judge` needs no cryptography
+
     try:
         age_max_s = parse_duration_s(max_age) if max_age else None
     except ValueError as error:
         raise typer.BadParameter("expected hours, minutes or both, such as 36h", param_hint="--max-age") from error
-    verification = verify_folder(folder, key or known_keys())
+    verification = attestation.verify(folder, key or attestation.known_keys())
     record = None if verification.differences else Record.read(folder)
     if record is None:
         typer.echo("\n".join(verification.differences), err=True)
@@ -49,11 +38,12 @@ def verify(folder: Path, env: str, max_age: str, key: list[Path] | None, *, as_j
     if not verification.known:
         typer.echo(
             "The key is unknown, so anybody may have signed this. Ask the owner of the environment for the ID of their "
-            f"key. If it is the one above, pin the key: copy {folder / PUBLIC_KEY} to {pinned_keys()}/NAME.pem",
+            f"key. If it is the one above, pin the key: copy {folder / attestation.PUBLIC_KEY} to "
+            f"{attestation.pinned_keys()}/NAME.pem",
             err=True,
         )
         raise typer.Exit(UNKNOWN_KEY)
-    if (env or max_age) and (mismatches := _mismatches(record, env and _find_name(env), age_max_s)):
+    if (env or max_age) and (mismatches := _mismatches(record, env, age_max_s)):
         typer.echo("\n".join(mismatches), err=True)
         raise typer.Exit(CHANGED)
 
@@ -72,15 +62,18 @@ def _print_summary(record: Record, signer: str) -> None:
 
 def _warn_about_rules(record: Record) -> None:
     if record.rules.warning:
-        typer.echo(textwrap.fill(f"Warning: {record.rules.warning}", WIDTH), err=True)
+        typer.echo(fill(f"Warning: {record.rules.warning}"), err=True)
 
 
-def _mismatches(record: Record, environment: str, age_max_s: float | None) -> list[str]:
+def _mismatches(record: Record, env: str, age_max_s: float | None) -> list[str]:
     """Why the gate of --env or --max-age refuses the run, one message each."""
     age_s = (datetime.now(UTC) - record.ended).total_seconds()
     mismatches = []
-    if environment and record.environment != environment:
-        mismatches.append(f"--env: this certificate is for {record.environment}, not for {environment}")
+    if env:
+        from certificate.history.command import find_name  # noqa: PLC0415 - only --env needs the model of environments
+
+        if record.environment != (environment := find_name(env)):
+            mismatches.append(f"--env: this certificate is for {record.environment}, not for {environment}")
     if age_max_s is not None and age_s > age_max_s:
         mismatches.append(f"--max-age: the run ended {age_s / 3600:.1f} h ago, {age_max_s / 3600:g} h allowed")
     if age_max_s is not None and age_s < -CLOCK_SKEW_S:
@@ -91,11 +84,6 @@ def _mismatches(record: Record, environment: str, age_max_s: float | None) -> li
     elif failed := sum(scenario.failed for scenario in record.scenarios):
         mismatches.append(f"the run did not pass: {failed} of its scenarios failed or gave no result")
     return mismatches
-
-
-def show_example() -> None:
-    """Name the recorded certificate."""
-    typer.echo(f"A recording of a run on the embedded lab. Open it in a browser:\n{EXAMPLE.resolve().as_uri()}")
 
 
 def judge(folder: Path) -> None:
@@ -116,62 +104,3 @@ def judge(folder: Path) -> None:
     for difference in differences:
         typer.echo(difference, err=True)
     raise typer.Exit(CHANGED if differences else 0)
-
-
-def history(env: str, last: int) -> None:
-    """Show the verdicts and figures of past runs."""
-    name = _find_name(env)
-    with Archive.of_user() as archive:
-        runs = archive.runs(name, last)
-    if not runs:
-        file = shlex.quote(env) if _has_file(env) else "FILE"
-        typer.echo(f"no run of {name} is kept yet; start one with {spell('haproof certify')} --env {file}")
-        return
-    console = Console(highlight=False)
-    console.print(_verdicts(runs))
-    console.print("    ".join(f"{letter} {word}" for word, letter in LETTERS.items()))
-    if any(run.figures for run in runs):
-        console.print(_figures(runs))
-    for previous, run in pairwise(runs):
-        if run.sha256 != previous.sha256:
-            console.print(f"the environment file was edited before the run of {run.began[:16]}")
-
-
-def _has_file(env: str) -> bool:
-    try:
-        find_environment(env)
-    except EnvironmentInvalid:
-        return False
-    return True
-
-
-def _find_name(env: str) -> str:
-    """The name in the environment's file. A name needs no file, because certificates outlive that."""
-    if Path(env).stem == env and not _has_file(env):
-        return env
-    return str(read_settings(find_environment(env)).get("name") or env)
-
-
-def _verdicts(runs: list[HistoryRun]) -> Table:
-    ids = list(dict.fromkeys(name for run in runs for name in run.promises))
-    table = Table("began", "verdict", *ids, box=None, pad_edge=False)
-    for run in runs:
-        table.add_row(run.began[:16], run.outcome, *(LETTERS.get(run.promises.get(name, ""), "") for name in ids))
-    return table
-
-
-def _figures(runs: list[HistoryRun]) -> Table:
-    table = Table("figure", "from the earliest to the latest", "change of the latest", box=None, pad_edge=False)
-    *earlier_runs, latest = runs
-    names = list(dict.fromkeys(name for run in runs for name in run.figures))
-    earlier = {name: [(run.sha256, run.figures[name]) for run in earlier_runs if name in run.figures] for name in names}
-    usual = {name: [value for _, value in select_usual(earlier[name], latest.sha256)] for name in names}
-    effects = compare_figures(latest.figures, usual)
-    for name in names:
-        values = [run.figures[name] for run in runs if name in run.figures]
-        change = f"needs {EARLIER_RUNS_MIN} earlier runs" if name in latest.figures else "not in the latest"
-        if effect := effects.get(name):
-            interval = f"{effect.difference:+.1f} ({effect.low:+.1f} to {effect.high:+.1f})"
-            change = f"{interval}, worse" if effect.is_worse else interval
-        table.add_row(name, " ".join(f"{value:.1f}" for value in values), change)
-    return table

@@ -10,26 +10,18 @@ from typing import Any
 import pytest
 
 from certificate import versions
-from certificate.history.setup import read_public_files, read_public_settings
+from certificate.history.settings import read_public_files, read_public_settings
 from certificate.outlook import Outlook
 from certificate.output import attestation
 from certificate.output.evidence import OUT, Evidence, make_private
 from certificate.record import FILE, Record, ScenarioRecord, Software, with_verdicts
 from certificate.run.scenarios import EVIDENCE as EVIDENCE
-from certificate.run.scenarios import OWN_SCENARIO as OWN_SCENARIO
-from certificate.run.scenarios import OWN_SCENARIOS as OWN_SCENARIOS
 from certificate.run.scenarios import SITE as SITE
-from certificate.run.scenarios import SITE_SCENARIOS as SITE_SCENARIOS
 from certificate.run.scenarios import ScenarioResults
-from certificate.run.scenarios import ScenarioRun as ScenarioRun
 from certificate.run.scenarios import get_template as get_template
 from certificate.run.subject import Subject, create_subject
-from certificate.run.summary import CATEGORY as CATEGORY
-from certificate.run.summary import is_site_check as is_site_check
-from certificate.run.summary import write_promises, write_untested, write_verdict
-from certificate.run.writing import IDENTIFIERS as IDENTIFIERS
-from certificate.run.writing import CertificateWriter
-from certificate.run.writing import TestedTarget as TestedTarget
+from certificate.run.summary import CATEGORY, is_site_check, write_promises, write_untested, write_verdict
+from certificate.run.writing import CertificateWriter, TestedTarget
 from certificate.verdict import Outcome
 from common.verdict import NotTested
 from environments.load import EnvironmentInvalid, find_environment

@@ -26,7 +26,7 @@ from common.formats import Versioned
 from common.verdict import Finding, Gap, Verdict
 from results.names import VERDICT, name_figure, name_verdict
 
-FILE = "certificate.json"
+FILE, ATTESTATION = "certificate.json", "attestation.json"
 # In the reasons of `chaos.evaluation.doubt`.
 OVERLOAD = re.compile(
     r"(?:wait|steal) \d+ % on this computer|the probes were sent late|took CPU time from this computer"

@@ -14,6 +14,7 @@ NOT_DRAINED = "was not drained"
 KINDS = ("down", "partial", "slow")
 # Faults whose names end like this happen in an instant, so no duration is shown for them.
 MOMENTARY = ("killed", "deleted", "evicted", "restart", "reboot")
+TICKS_S = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600)  # the round steps of a scale of time
 
 
 def format_seconds(length_s: float) -> str:

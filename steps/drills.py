@@ -11,12 +11,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
-from textwrap import TextWrapper
 
 import pytest
 from pytest_bdd import given, then, when
 
-from certificate.pytest_plugin import EVIDENCE, get_template
+from certificate.run.scenarios import EVIDENCE, get_template
 from certificate.verdict import OWN_DRILL
 from chaos.attempts import run_attempts
 from chaos.drills import DRILLS, Drill
@@ -31,6 +30,7 @@ from chaos.runner import DrillRun, Observer, build_command
 from clients.local_state import EnvironmentLocked
 from clients.proxmox import HypervisorError
 from common.provider_interface import ProviderError
+from common.text import fill
 from common.verdict import Finding, Inconclusive, NotApplicable, NotTested, Verdict
 from environments.load import EnvironmentInvalid
 from environments.model import NO_EDGE
@@ -95,8 +95,7 @@ class DrillRunner:
 
     def _say_wrapped(self, text: str) -> None:
         """Messages of several lines have commands, which stay whole."""
-        wrapper = TextWrapper(COLUMNS, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
-        for line in [text] if "\n" in text else wrapper.wrap(text):
+        for line in [text] if "\n" in text else fill(text, "", "  ", COLUMNS).splitlines():
             self.say(line)
 
     def folder_of(self, drill: Drill) -> Path:
@@ -302,21 +301,16 @@ def public_within(result: DrillResult) -> None:
     check_downtime(result, ("public", "page/public"))
 
 
+@then("none fails later than 20 s after the Service has dropped the dead replica")
 @then("no request to the public host waits longer than 20 s")
 def bounded_wait(result: DrillResult) -> None:
-    """These probes give up after that time."""
+    """These probes give up after 20 s. Only requests from before the Service dropped the replica may fail."""
     check_downtime(result, (PUBLIC_LONG_TIMEOUT,))
     (service,) = (service for service in result.services if service.name == PUBLIC_LONG_TIMEOUT)
     waited = sum(count for outage in service.outages for error, count in outage.errors if error == "TimeoutError")
     assert not waited, (
         f"expected every request to the public host to end within 20 s, found {waited} without a response"
     )
-
-
-@then("none fails later than 20 s after the Service has dropped the dead replica")
-def failures_end(result: DrillResult) -> None:
-    """The budget allows only requests from before the Service dropped the replica to fail; each waits 20 s at most."""
-    bounded_wait(result)
 
 
 @then("the data are there again within the time that the target's timers allow")

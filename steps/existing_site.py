@@ -12,7 +12,9 @@ import pytest
 
 from certificate.features import Scenario
 from certificate.output.evidence import make_private
-from certificate.pytest_plugin import OWN_SCENARIO, PLUGIN, SITE, SITE_SCENARIOS, is_site_check
+from certificate.pytest_plugin import PLUGIN
+from certificate.run.scenarios import SCENARIO, SITE, SITE_SCENARIOS
+from certificate.run.summary import is_site_check
 from certificate.verdict import CORE, DRILL, classify_error, select_deciding_finding
 from chaos.drills import Drill
 from chaos.evaluation.drill import DrillResult
@@ -28,6 +30,7 @@ from chaos.existing.report import add_weak_point, format_machine_table
 from chaos.planning import DrillNotStarted
 from common.errors import ActionFailed, describe_error
 from common.provider_interface import ProviderError
+from common.text import fill
 from common.verdict import Finding, Gap, Inconclusive, NotTested, Verdict
 from environments.load import EnvironmentInvalid, find_environment, is_existing_site
 from environments.roles import Role
@@ -36,7 +39,7 @@ from environments.validation import InvalidSetting
 from existing.advice.page import write_site_page
 from existing.advice.prediction import Predictor
 from existing.advice.remedies import Adviser
-from existing.advice.text import format_check, format_predictions, format_remedies, wrap
+from existing.advice.text import format_check, format_predictions, format_remedies
 from existing.cluster.objects import explain_failed_reads
 from existing.cluster.session import SiteSession, open_site
 from existing.cluster.weak_points import explain_one_node
@@ -73,7 +76,7 @@ class SiteTest(pytest.Function):
     def repr_failure(self, excinfo: pytest.ExceptionInfo[BaseException]) -> Any:  # type: ignore[override]
         """For an error that is a test result, show the reason instead of a traceback."""
         if isinstance(excinfo.value, AssertionError | Inconclusive | DrillNotStarted | ActionFailed):
-            return wrap(str(excinfo.value).partition("\nassert ")[0], "")
+            return fill(str(excinfo.value).partition("\nassert ")[0])
         return super().repr_failure(excinfo)
 
 
@@ -232,7 +235,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
         config.stash[SITE] = site = open_site(config.option.env, only_recorded=only_recorded)
         _require_front_page(config, site)
     except (EnvironmentInvalid, ProviderError, ActionFailed, OSError) as error:
-        sys.stderr.writelines(f"{wrap(line, '', '  ')}\n" for line in describe_error(error).splitlines())
+        sys.stderr.writelines(f"{fill(line, '', '  ')}\n" for line in describe_error(error).splitlines())
         config.pluginmanager.set_blocked("terminalreporter")  # it would report the exit as an interruption
         pytest.exit("nothing was tested", returncode=2)
     if is_site_check(config) and (terminal := config.pluginmanager.get_plugin("terminalreporter")):
@@ -270,7 +273,7 @@ def _create_test(module: pytest.Module, scenario: SiteScenario) -> pytest.Functi
         scenario.run(target, request)
 
     test = SiteTest.from_parent(module, name=scenario.name, callobj=run)
-    test.stash[OWN_SCENARIO] = Scenario(FILE, scenario.title)
+    test.stash[SCENARIO] = Scenario(FILE, scenario.title)
     for marker in (EXISTING_SITE, *scenario.tags):
         test.add_marker(marker)
     return test
@@ -293,10 +296,10 @@ def _list_sections(config: pytest.Config, site: SiteSession) -> Iterator[tuple[s
     predictor = config.stash[PREDICTOR]
     remedies = [*format_remedies(Adviser(predictor).list_remedies())]
     if pitfalls := site.facts.pitfalls:
-        remedies += ["The page also has:", *(wrap(f"- {one.change}.", "", "  ") for one in pitfalls)]
+        remedies += ["The page also has:", *(fill(f"- {one.change}.", "", "  ") for one in pitfalls)]
     if remedies:
         yield "remedies; haproof applies none", remedies
-    yield "what drills would do", (wrap(text, "", "  ") for text in describe_drills(site))
+    yield "what drills would do", (fill(text, "", "  ") for text in describe_drills(site))
     yield "predicted outages", format_predictions(predictor.predict_all())
 
 

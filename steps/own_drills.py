@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from certificate.features import Scenario
-from certificate.output.terminal import wrap
-from certificate.pytest_plugin import OWN_SCENARIO, OWN_SCENARIOS
+from certificate.run.scenarios import OWN_SCENARIOS, SCENARIO
 from certificate.verdict import DRILL, OWN_DRILL
 from chaos.own.drills import OwnDrill, load_own_drills
 from chaos.own.feature import FeatureInvalid
+from common.text import fill
 from common.verdict import Inconclusive
 from environments.load import EnvironmentInvalid
 from steps.drills import DrillRunner
@@ -33,7 +33,7 @@ class OwnDrillTest(pytest.Function):
         """For a result of the drill: the scenario and the reason, instead of a traceback."""
         if not isinstance(excinfo.value, AssertionError | Inconclusive):
             return super().repr_failure(excinfo)
-        return f"{self.own.place}\n{self.own.drill.scenario}\n\n{wrap(str(excinfo.value), '')}"
+        return f"{self.own.place}\n{self.own.drill.scenario}\n\n{fill(str(excinfo.value))}"
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -74,7 +74,7 @@ def _create_test(module: pytest.Module, own: OwnDrill) -> pytest.Function:
 
     test = OwnDrillTest.from_parent(module, name=own.drill.name, callobj=run)
     test.own = own
-    test.stash[OWN_SCENARIO] = _identify(own)
+    test.stash[SCENARIO] = _identify(own)
     test.add_marker(DRILL)
     test.add_marker(OWN_DRILL)
     return test

@@ -114,7 +114,7 @@ class Archive:
             stored.setdefault(name, []).append((digest, value))
         # The age of a backup depends on the time of the run, not on the target.
         earlier = {name: select_usual(stored.get(name, []), sha256) for name in figures if name != RECOVERY_POINT}
-        effects = compare_figures(figures, {name: [value for _, value in own] for name, own in earlier.items()})
+        effects = compare_figures(figures, {name: [value for _, value in same] for name, same in earlier.items()})
         return len(effects), tuple(
             SlowerFigure(name=name, value=figures[name], since_edit=earlier[name][-1][0] != sha256, **asdict(effect))
             for name, effect in effects.items()
@@ -233,9 +233,9 @@ def select_usual(earlier: Sequence[tuple[str, float]], sha256: str) -> Sequence[
 
     These are the values of its own file. While they are too few, they are the latest of earlier versions of the file.
     """
-    own, others = [one for one in earlier if one[0] == sha256], [one for one in earlier if one[0] != sha256]
-    if len(own) >= EARLIER_RUNS_MIN:
-        return own
+    same, others = [one for one in earlier if one[0] == sha256], [one for one in earlier if one[0] != sha256]
+    if len(same) >= EARLIER_RUNS_MIN:
+        return same
     return others[-EARLIER_RUNS_MAX:] if len(others) >= EARLIER_RUNS_MIN else earlier
 
 

@@ -135,8 +135,3 @@ def compare_figures(values: Mapping[str, float], earlier: Mapping[str, Sequence[
     """Compare each figure of one run with its earlier values, if it has enough of them; by name."""
     after = {name: [value] for name, value in values.items() if len(earlier.get(name, ())) >= EARLIER_RUNS_MIN}
     return {name: series.effect for name, series in compare_series(earlier, after).items()}
-
-
-def effect(value: float, earlier: Sequence[float], figures: int = 1) -> Effect:
-    """Compare a value of unknown kind with earlier ones, as one of so many `figures`."""
-    return Series(earlier, [value], figures=figures).effect

@@ -27,14 +27,14 @@ from securesystemslib.dsse import Envelope
 from securesystemslib.exceptions import VerificationError
 from securesystemslib.signer import CryptoSigner, SSlibKey
 
-from certificate.record import Record
+from certificate.record import ATTESTATION, Record
 from certificate.verdict import Outcome
 from common.digests import digest
 from common.errors import CommandError
 from common.folders import find_user_folder
 from common.verdict import Verdict
 
-FILE, PUBLIC_KEY = "attestation.json", "signer.pem"
+FILE, PUBLIC_KEY = ATTESTATION, "signer.pem"
 PAYLOAD_TYPE = "application/vnd.in-toto+json"
 PREDICATE_TYPE = "https://in-toto.io/attestation/test-result/v0.1"
 RESULTS: Mapping[Outcome, str] = {

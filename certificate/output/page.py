@@ -18,7 +18,7 @@ from certificate.verdict import DRILL, TESTED, Outcome, select_deciding_finding
 from common.verdict import Gap, Verdict
 from environments.roles import ROLES
 from results.drill_verdict import DrillVerdict, summarize_writes
-from results.impact import DRAIN, Impact, VisitorLoss, format_seconds
+from results.impact import DRAIN, TICKS_S, Impact, VisitorLoss, format_seconds
 from results.names import RESULTS, SERVICES, WRITE_NAMES, name_figure, name_role, name_service
 from results.waits import describe_waits
 
@@ -47,7 +47,6 @@ NAMED_MAX = 3  # untested promises whose text is shown
 HOST_LOST, HOST_COLUMNS = "hypervisor lost", 2  # the name of that fault; machines in a row of a host
 NO_HOST = "no host was tested"
 PROBLEM_VERDICTS = (Verdict.REFUTED, Verdict.INCONCLUSIVE)
-TICKS_S = (1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600)
 
 
 @dataclass(frozen=True)

@@ -7,30 +7,30 @@ import pytest
 
 from certificate.record import TOO_SLOW, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import NOT_REACHED
+from common.text import WIDTH, fill
 from common.verdict import Verdict
 
 COLOURS = {Verdict.PROVEN: "green", Verdict.REFUTED: "red", Verdict.INCONCLUSIVE: "red", Verdict.NOT_TESTED: "yellow"}
 BY_DESIGN = "by design"
-WIDTH = 80
 FAILURES_MAX, FAILURE_LINES_MAX = 6, 12  # with the verdict and the page, they fit on a screen of 24 lines
 
 
 def write_outcome(terminal: pytest.TerminalReporter, record: Record) -> None:
     """Print what has changed since earlier runs, and the warnings; then the verdict, and what failed."""
     for line in filter(None, (record.page_cache, *record.changes, *map(str, record.slower))):
-        terminal.write_line(wrap(line, "", "  "))
+        terminal.write_line(fill(line, "", "  "))
     for warning in record.warnings:
-        terminal.write_line(wrap(f"warning: {warning.text}", "", "  "), yellow=True)
+        terminal.write_line(fill(f"warning: {warning.text}", "", "  "), yellow=True)
     headline = f"{record.outcome.capitalize()}: {record.certified_loss or record.summary}"
-    terminal.write_line(wrap(headline, "", "  "), bold=True)
+    terminal.write_line(fill(headline, "", "  "), bold=True)
     if record.certified_loss:
-        terminal.write_line(wrap(record.summary, "  ", "  "))
+        terminal.write_line(fill(record.summary, "  ", "  "))
     if record.writes:
-        terminal.write_line(wrap(f"acknowledged writes: {record.writes}", "  ", "  "))
+        terminal.write_line(fill(f"acknowledged writes: {record.writes}", "  ", "  "))
     for line in format_failures(_list_failures(record)):
         terminal.write_line(line)
     if record.overloaded:
-        terminal.write_line(wrap(TOO_SLOW, ""))
+        terminal.write_line(fill(TOO_SLOW))
 
 
 def _list_failures(record: Record) -> list[str]:
@@ -61,18 +61,15 @@ def write_promise(terminal: pytest.TerminalReporter, row: PromiseRecord, scenari
     terminal.write(f"{row.promise.id:<4}")
     terminal.write(f"{word:<13}", **{COLOURS[row.verdict]: True})
     indent = " " * 17
-    text = textwrap.wrap(row.promise.text, WIDTH - len(indent)) or [""]
-    terminal.write("\n".join([text[0], *(f"{indent}{line}" for line in text[1:]), ""]))
+    terminal.write(f"{fill(row.promise.text, indent).lstrip()}\n")
     if row.evaluated.by_design:
-        terminal.write_line(wrap(row.reason, indent))
+        terminal.write_line(fill(row.reason, indent))
     reached = [scenario for scenario in scenarios if scenario.reason != NOT_REACHED.reason]
     if count := len(scenarios) - len(reached):
         terminal.write_line(f"{indent}the run ended before {count} of its scenarios")
     for scenario in reached:
         if scenario.failed or (terminal.verbosity > 0 and scenario.verdict is Verdict.NOT_TESTED):
-            terminal.write_line(wrap(f"{scenario.verdict}: {scenario.name}: {scenario.reason}", indent))
+            terminal.write_line(fill(f"{scenario.verdict}: {scenario.name}: {scenario.reason}", indent))
 
 
-def wrap(text: str, indent: str, hanging: str = "") -> str:
-    """Wrap text to 80 columns without breaking long words such as paths."""
-    return textwrap.fill(text, WIDTH, initial_indent=indent, subsequent_indent=indent + hanging, break_long_words=False)
+wrap = fill  # `haproof.reporter` imports this name

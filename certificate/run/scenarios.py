@@ -24,7 +24,7 @@ from results.redaction import Redactor
 
 EVIDENCE = "evidence"  # the user property with which a scenario names a folder of evidence
 OWN_SCENARIOS = pytest.StashKey[Mapping[Scenario, str]]()  # of the run: the owner's drills, with their texts
-OWN_SCENARIO = pytest.StashKey[Scenario]()  # of a test: the one that it runs
+SCENARIO = pytest.StashKey[Scenario]()  # of a test: the one that it runs
 SITE = pytest.StashKey[SiteSession]()  # of the run, if haproof did not build its target
 SITE_SCENARIOS = pytest.StashKey[Mapping[Scenario, tuple[str, frozenset[str]]]]()  # then: with their texts and tags
 
@@ -171,7 +171,7 @@ def get_template(item: pytest.Item) -> ScenarioTemplate | None:
 def _identify(item: pytest.Item) -> Scenario | None:
     """The scenario behind a test, built in or the owner's; None for other tests."""
     template = get_template(item)
-    return item.stash.get(OWN_SCENARIO, None) if template is None else Scenario.of(template)
+    return item.stash.get(SCENARIO, None) if template is None else Scenario.of(template)
 
 
 def _text(template: ScenarioTemplate) -> str:

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from certificate.output.terminal import wrap, write_outcome, write_promise
+from certificate.output.terminal import write_outcome, write_promise
 from certificate.record import PromiseRecord, Record, ScenarioRecord, select_evidence
 from certificate.run.scenarios import SITE
 from common.command import spell
+from common.text import fill
 from common.verdict import Verdict
 
 CATEGORY = "not tested"
@@ -26,7 +27,7 @@ def write_untested(terminal: pytest.TerminalReporter) -> None:
     if reports := terminal.stats.get(CATEGORY):
         terminal.section(CATEGORY, yellow=True)
         for reason, count in Counter(str(vars(report)["not_tested"]) for report in reports).items():
-            terminal.write_line(wrap(f"{count} scenario{'s' * (count > 1)}: {reason}", "", "  "))
+            terminal.write_line(fill(f"{count} scenario{'s' * (count > 1)}: {reason}", "", "  "))
 
 
 def write_promises(

@@ -30,11 +30,11 @@ from chaos.record.history import (
 from results.tolerances import HEAL_MAX_S, LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S, PROBE_LATE_MAX_S
 
 # With these errors, a request has not left this computer. A lost machine gives a timeout or EHOSTUNREACH.
-OWN_ERRNOS = (
+LOCAL_ERRNOS = (
     *(errno.ENETDOWN, errno.ENETUNREACH, errno.EADDRINUSE, errno.EADDRNOTAVAIL, socket.EAI_AGAIN),
     *(errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM),
 )
-OWN_ERROR = re.compile(rf"\[Errno (?:{'|'.join(str(int(number)) for number in OWN_ERRNOS)})\] ([\w ]+)")
+LOCAL_ERROR = re.compile(rf"\[Errno (?:{'|'.join(str(int(number)) for number in LOCAL_ERRNOS)})\] ([\w ]+)")
 NOT_MEASURED = "not measured"  # the error of a request that is taken as failed
 
 
@@ -82,10 +82,10 @@ def find_disturbances(history: History, faults: Sequence[InjectedFault]) -> list
 def _find_shortages(history: History) -> Iterator[Doubt]:
     """On hardware of its own, the target's pressure is a cause, and this computer's shows in late probes."""
     samples = history.select(Pressure)
-    own = [sample for sample in samples if not sample.machine]
+    local = [sample for sample in samples if not sample.machine]
     is_shared = pressure.is_target_local(samples)
     for field in pressure.SHORTAGES if is_shared else [pressure.STEAL]:
-        for run in pressure.group_shortages(own, field):
+        for run in pressure.group_shortages(local, field):
             began_s, ended_s = run[0].began_s, run[-1].at_s
             why = pressure.describe_pressure(run, field) + pressure.describe_cpu_use(samples, began_s, ended_s)
             if is_shared and ended_s - began_s >= LONG_OVERLOAD_S:
@@ -133,7 +133,7 @@ class Readings:
         self._unsent = {
             number: Doubt(probe.intended_s, probe.ended_s, why)
             for number, probe in enumerate(probes)
-            if probe.ended_s >= since_s and (why := _explain_own_error(probe) or self._explain_delay(probe))
+            if probe.ended_s >= since_s and (why := _explain_local_error(probe) or self._explain_delay(probe))
         }
 
     @property
@@ -146,7 +146,7 @@ class Readings:
 
         A withheld request has failed, like those before it.
         """
-        return self._serve({n for n in self._unsent if self._probes[n].ok or _explain_own_error(self._probes[n])})
+        return self._serve({n for n in self._unsent if self._probes[n].ok or _explain_local_error(self._probes[n])})
 
     def as_failed(self) -> list[ProbeResult]:
         """The worst that may have happened."""
@@ -194,7 +194,7 @@ class Readings:
             )
 
 
-def _explain_own_error(probe: ProbeResult) -> str:
+def _explain_local_error(probe: ProbeResult) -> str:
     if FROM_A_CDN in probe.error:
         return probe.error.partition(": ")[2]
-    return f"this computer could not send requests ({found[1]})" if (found := OWN_ERROR.search(probe.error)) else ""
+    return f"this computer could not send requests ({found[1]})" if (found := LOCAL_ERROR.search(probe.error)) else ""

@@ -24,9 +24,9 @@ def explain_missing_effect(history: History, fault: InjectedFault) -> str:
     sightings = {name: _list_sightings(name, fault, changes) for name in fault.targets}
     if not any(sightings.values()):  # the oldest records have none
         return ""
-    if unseen := [name for name, own in sightings.items() if not _was_seen_down(fault, own)]:
+    if unseen := [name for name, seen in sightings.items() if not _was_seen_down(fault, seen)]:
         return f"{unseen[0]} was not seen to go down"
-    up_s = {name: after_s for name, own in sightings.items() if (after_s := _find_presence(fault, own)) is not None}
+    up_s = {name: after_s for name, seen in sightings.items() if (after_s := _find_presence(fault, seen)) is not None}
     if fault.host and (len(up_s) < len(sightings) or len(sightings) == 1):
         # Proxmox HA may start some machines of a lost host on another one, but not before it has fenced the host.
         up_s = {name: after_s for name, after_s in up_s.items() if after_s < Timers.ha_fence_delay_s}
@@ -35,7 +35,7 @@ def explain_missing_effect(history: History, fault: InjectedFault) -> str:
 
 def _explain_no_drops(history: History, fault: InjectedFault) -> str:
     """Earlier records have no counts, and neither have faults that filter no packets."""
-    own = (one for one in history.select(StateChange) if one.subject == f"{DROPPED}{fault.label}")
+    seen = (one for one in history.select(StateChange) if one.subject == f"{DROPPED}{fault.label}")
     count = next((one.state for one in own if one.at_s >= fault.inject_began_s), "")
     if count.startswith(NO_RESPONSE):
         return f"its dropped packets could not be counted ({count})"

@@ -36,8 +36,8 @@ def explain_time(history: History, span: tuple[float, float], causes: Sequence[s
     if found := [*causes, *_list_broken_parts(history, span), *_list_shortages(history, span)]:
         return "; ".join(found)
     groups, field = pressure.group_by_machine(history.select(Pressure), *span), "cpu_wait_percent"
-    known = [own for own in groups.values() if own[0].cpu_wait_percent is not None]
-    highest = max(known, key=lambda own: pressure.average(own, field), default=None)
+    known = [group for group in groups.values() if group[0].cpu_wait_percent is not None]
+    highest = max(known, key=lambda group: pressure.average(group, field), default=None)
     return f"{NOT_FOUND} (at most {pressure.describe_pressure(highest, field)})" if highest else NOT_FOUND
 
 
@@ -70,10 +70,10 @@ def _list_shortages(history: History, span: tuple[float, float]) -> Iterator[str
     """For each kind, the worst of the target's computers; for machines that run on this one, its own figure."""
     samples = history.select(Pressure)
     groups = pressure.group_by_machine(samples, *span)
-    own, is_shared = groups.pop("", []), any(sample.machine and sample.is_local for sample in samples)
+    local, is_shared = groups.pop("", []), pressure.is_target_local(samples)
     for field in pressure.SHORTAGES:
-        if (is_shared or field == pressure.STEAL) and pressure.is_short(own, field):
-            yield pressure.describe_pressure(own, field) + pressure.describe_cpu_use(samples, *span)
+        if (is_shared or field == pressure.STEAL) and pressure.is_short(local, field):
+            yield pressure.describe_pressure(local, field) + pressure.describe_cpu_use(samples, *span)
         elif short := {
             name: pressure.average(its, field) for name, its in groups.items() if pressure.is_short(its, field)
         }:

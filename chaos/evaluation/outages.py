@@ -128,7 +128,12 @@ def _find_full_outages(
 ) -> Iterable[Outage]:
     served = sorted((probe for probe in probes if probe.ok), key=lambda probe: probe.ended_s)
     sent_s = [probe.intended_s for probe in probes]
+    # Most pairs are closer together than any gap, so the loop skips them early.
+    kinds = {probe.interval_s: probe for probe in served}.values()
+    near_s = min((usual.fit(probe).gap_max_s for probe in kinds), default=0.0)
     for before, after in zip_longest(served, served[1:]):
+        if after and after.ended_s - before.ended_s <= near_s:
+            continue
         baseline = usual.fit(before, after or probes[-1])
         # A completion after the record follows the last one, so that an outage that never ends is a gap as well.
         before_s, after_s = before.ended_s, after.ended_s if after else until_s + baseline.gap_max_s
@@ -221,7 +226,9 @@ def group_by_service(events: Iterable[Event], services: Container[str]) -> dict[
         probe = event.as_probe if isinstance(event, WriteResult) else event
         if isinstance(probe, ProbeResult) and probe.service in services:  # the record may have others
             probes_by_service.setdefault(probe.service, []).append(probe)
-    return {service: sorted(own, key=lambda probe: probe.intended_s) for service, own in probes_by_service.items()}
+    return {
+        service: sorted(probes, key=lambda probe: probe.intended_s) for service, probes in probes_by_service.items()
+    }
 
 
 def explain_unsteady(events: Iterable[Event], steady: tuple[float, float], intervals_s: Mapping[str, float]) -> str:

@@ -65,7 +65,7 @@ def describe_cpu_use(samples: Sequence[Pressure], began_s: float, ended_s: float
     """The speed of this computer, and the machine on it that used most CPU time, as a suffix; empty without either."""
     groups = group_by_machine([one for one in samples if one.is_local], began_s, ended_s)
     speed = average(groups.pop("", []), "speed_percent")
-    cores, name = max(((average(own, "cores_used"), name) for name, own in groups.items()), default=(0.0, ""))
+    cores, name = max(((average(group, "cores_used"), name) for name, group in groups.items()), default=(0.0, ""))
     facts = [f"cores at {speed:.0f} % of the reference speed"] if speed else []
     facts += [f"busiest: {name}, {cores:.2f} cores"] if cores else []
     return f" ({'; '.join(facts)})" if facts else ""

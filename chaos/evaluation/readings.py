@@ -30,9 +30,9 @@ class RecordReadings:
         self._gaps = find_probe_gaps(history, self._probes, self._limits, faults)
         self._readings = {
             name: Readings(
-                own, intervals_s[name], since_s, list_gaps(history, own, faults) if name in self._gaps else ()
+                probes, intervals_s[name], since_s, list_gaps(history, probes, faults) if name in self._gaps else ()
             )
-            for name, own in self._probes.items()
+            for name, probes in self._probes.items()
         }
         self.seen = self._measure({name: one.as_seen() for name, one in self._readings.items()})
 

@@ -119,15 +119,15 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
     """The result of a service; it has several `limits` if each is for the loss of another machine."""
     faults, until_s = measured.faults, measured.history.ended_s
     probes, starts_s = measured.probes.get(service, ()), [next_s for _, next_s in group_rounds(faults)]
-    own = tuple(start_with_round(outage, starts_s, probes) for outage in measured.outages.get(service, ()))
+    outages = tuple(start_with_round(outage, starts_s, probes) for outage in measured.outages.get(service, ()))
     since_s = faults[0].inject_began_s if faults else until_s
     forgiven = None
     if service not in READERS and all(limit.has_tolerances for limit in limits):
-        forgiven = find_forgiven(own, faults, until_s) or find_stray_request(own, probes, until_s)
-    waits = _select_waits_for_takeover(own, faults, limits, until_s) if service in READERS else []
+        forgiven = find_forgiven(outages, faults, until_s) or find_stray_request(outages, probes, until_s)
+    waits = _select_waits_for_takeover(outages, faults, limits, until_s) if service in READERS else []
     relevant = [
         start_at_fault(outage, since_s, until_s)
-        for outage in own
+        for outage in outages
         if (not is_delay_only(outage, until_s) or outage in waits)
         and outage is not forgiven
         and not _is_drained(outage, faults, probes)
@@ -140,8 +140,8 @@ def evaluate_service(service: str, measured: Measurements, limits: Sequence[Time
     finding = _judge(service, measured, relevant, limits)
     return ServiceResult(
         service,
-        own,
-        causes=tuple(find_causes(service, outage, measured.outages, until_s) for outage in own),
+        outages,
+        causes=tuple(find_causes(service, outage, measured.outages, until_s) for outage in outages),
         allowed=max(limits, key=lambda limit: limit.seconds, default=None),
         restored_s=max((max(loss.after_fault_s, loss.after_heal_s) for loss in losses), default=0.0),
         finding=finding,

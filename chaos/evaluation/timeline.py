@@ -4,13 +4,13 @@ import math
 from collections.abc import Callable, Iterator
 from html import escape
 
-from certificate.output.page import TICKS_S
 from chaos.evaluation.drill import DrillResult
 from chaos.evaluation.injected import group_rounds
 from chaos.evaluation.loss import is_delay_only
 from chaos.evaluation.outages import Outage
 from chaos.evaluation.service import ServiceResult
 from chaos.record.history import History, ProbeResult, WriteResult
+from results.impact import TICKS_S
 from results.names import get_service_order, name_service
 from results.tolerances import PAGE_RESPONSE_MAX_S, RESPONSE_MAX_S
 

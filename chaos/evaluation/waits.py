@@ -26,13 +26,13 @@ def measure_waits(history: History, faults: Sequence[InjectedFault]) -> tuple[Wa
         first = group[0]
         subject = first.host or ", ".join(dict.fromkeys(name for fault in group for name in fault.targets))
         for people in (SHOPPERS, EDITORS):
-            own = [
+            in_round = [
                 (max(began_s, first.inject_began_s), ended_s, is_over)
                 for who, began_s, ended_s, is_over in spans
                 if who == people and ended_s > first.inject_began_s and began_s < next_s
             ]
-            if own:
-                began_s, ended_s, is_over = max(own, key=lambda span: min(span[1], next_s) - span[0])
+            if in_round:
+                began_s, ended_s, is_over = max(in_round, key=lambda span: min(span[1], next_s) - span[0])
                 doubt = find_covering(disturbances, began_s, ended_s)
                 allowed_s = _compute_allowed_s(history.select(TimeLimit), first) if people == SHOPPERS else None
                 seconds = min(ended_s, next_s) - began_s

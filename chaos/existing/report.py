@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from chaos.evaluation.report import describe_watched
+from common.text import fill
 from common.verdict import Finding, Verdict
-from existing.advice.text import wrap
 from existing.cluster.facts import SiteFacts
 from existing.cluster.weak_points import explain_dependence
 from results.drill_verdict import DrillVerdict
@@ -26,7 +26,7 @@ def format_machine_table(results: Mapping[str, Path | Finding], facts: SiteFacts
     widths = [max(len(cells[at]) for cells, _ in rows) for at in range(len(HEADINGS))]
     for cells, reason in rows:
         yield "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True)).rstrip()
-        yield from (wrap(line, "  ") for line in reason.splitlines() if line)
+        yield from (fill(line, "  ") for line in reason.splitlines() if line)
 
 
 def _describe_result(name: str, result: Path | Finding, facts: SiteFacts) -> tuple[tuple[str, ...], str]:

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from certificate import EXAMPLE
 from common.options import DEFAULT_ENV, Env, Json, describe_group
 
 app = typer.Typer(**describe_group("certificate"))
@@ -42,9 +43,7 @@ def example() -> None:
 
     Exit codes: 0 shown, 2 an error.
     """
-    from certificate import commands
-
-    commands.show_example()
+    typer.echo(f"A recording of a run on the embedded lab. Open it in a browser:\n{EXAMPLE.resolve().as_uri()}")
 
 
 @app.command()
@@ -69,6 +68,6 @@ def history(
 
     Exit codes: 0 shown, 2 an error.
     """
-    from certificate import commands
+    from certificate.history import command
 
-    commands.history(env, last)
+    command.history(env, last)

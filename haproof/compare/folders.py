@@ -7,29 +7,25 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from certificate import record as certificate_record
-from certificate.output import attestation
-from certificate.record import CertificateUnreadable
+from certificate.record import ATTESTATION
 from chaos.record import history
-from chaos.record.history import HistoryError
-from common.errors import describe_error
-from haproof.compare.certificates import read_certificate
+from common.errors import CommandError, describe_error
 from haproof.compare.drills import read_drill
 from haproof.compare.runs import Gap, Run, RunsUnreadable
-from load.capacity import result as capacity_result
-from load.results import record as load_record
-from load.results.record import RecordError
 from results.names import VERDICT
 from results.prediction import OVERVIEW_FILE
 
-OWN_FILES = (certificate_record.FILE, VERDICT, history.FILE, capacity_result.FILE, load_record.FILE, "report.json")
-# Without one of OWN_FILES, these are the remains of a run that was killed, or has lost its result.
-REMAINS = (attestation.FILE, "logs/[0-9][0-9][0-9]-*.txt", "probes.jsonl", "timeline.svg", "seconds.csv", "trials.csv")
+# As in `load.capacity.result` and `load.results.record`, whose imports take longer than most comparisons.
+CAPACITY, LOAD_RECORD = "capacity.json", "record.jsonl"
+RESULT_FILES = (certificate_record.FILE, VERDICT, history.FILE, CAPACITY, LOAD_RECORD, "report.json")
+# Without one of RESULT_FILES, these are the remains of a run that was killed, or has lost its result.
+REMAINS = (ATTESTATION, "logs/[0-9][0-9][0-9]-*.txt", "probes.jsonl", "timeline.svg", "seconds.csv", "trials.csv")
 UNFINISHED = "unfinished run"
 
 
 def find_runs(path: Path) -> list[Run]:
     """The run in a folder, and all runs below it; raises RunsUnreadable. A run's own file stands for its folder."""
-    folder = path.parent if path.name in OWN_FILES and os.path.isfile(path) else path
+    folder = path.parent if path.name in RESULT_FILES and os.path.isfile(path) else path
     if not os.path.isdir(folder):
         raise RunsUnreadable(f"{path} is no folder; expected one with certificates, drills or load tests")
     if runs := list(_walk(folder, set())):
@@ -40,7 +36,7 @@ def find_runs(path: Path) -> list[Run]:
 def find_overview(path: Path) -> Path | None:
     """The file itself, or the newest overview of a folder that has nothing else."""
     if path.is_file():
-        return path if path.suffix == ".json" and path.name not in OWN_FILES else None
+        return path if path.suffix == ".json" and path.name not in RESULT_FILES else None
     is_out = [one.name for one in path.glob("*") if one.is_dir()] == ["cluster"]
     patterns = (OVERVIEW_FILE, f"*/{OVERVIEW_FILE}", *[f"cluster/*/{OVERVIEW_FILE}"] * is_out)
     return max(
@@ -69,11 +65,13 @@ def _walk(folder: Path, seen: set[Path]) -> Iterator[Run]:
 def _read(folder: Path) -> tuple[Run | None, bool]:
     """The run in a folder, and whether the folders below belong to that."""
     if (folder / certificate_record.FILE).exists():
+        from haproof.compare.certificates import read_certificate  # it imports the cryptography
+
         return read_certificate(folder), True
     if (folder / VERDICT).exists() or (folder / history.FILE).exists():
         return read_drill(folder), False
-    is_search = (folder / capacity_result.FILE).exists()
-    if is_search or (folder / load_record.FILE).exists():
+    is_search = (folder / CAPACITY).exists()
+    if is_search or (folder / LOAD_RECORD).exists():
         from haproof.compare import loads  # it imports the charts
 
         return loads.read_capacity(folder) if is_search else loads.read_load_test(folder), is_search
@@ -86,11 +84,12 @@ def _read(folder: Path) -> tuple[Run | None, bool]:
 
 
 def _has_trials(folder: Path) -> bool:
-    records = sorted(folder.glob(f"[0-9][0-9]/{load_record.FILE}"))
-    return bool(records) and (
-        re.fullmatch(r"capacity-\d{8}T\d{6}Z", folder.name) is not None
-        or re.search(r"\bload capacity\b", load_record.read_header(records[0].parent).command) is not None
-    )
+    records = sorted(folder.glob(f"[0-9][0-9]/{LOAD_RECORD}"))
+    if not records or re.fullmatch(r"capacity-\d{8}T\d{6}Z", folder.name):
+        return bool(records)
+    from load.results.record import read_header
+
+    return re.search(r"\bload capacity\b", read_header(records[0].parent).command) is not None
 
 
 def _create_unfinished(folder: Path, problem: str) -> Run:
@@ -101,7 +100,7 @@ def _create_unfinished(folder: Path, problem: str) -> Run:
 def _reading(folder: Path) -> Iterator[None]:
     try:
         yield
-    except (RunsUnreadable, CertificateUnreadable, HistoryError, RecordError, OSError) as error:
+    except (CommandError, OSError) as error:
         raise RunsUnreadable(describe_error(error)) from error
     except Exception as error:  # the libraries have many errors for damaged data
         reason = f"{type(error).__name__}: {describe_error(error).splitlines()[0]}"

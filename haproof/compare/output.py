@@ -13,13 +13,13 @@ from certificate.history.noise import COUNT, INCIDENTS
 from certificate.history.trend import DOUBTS, MORE_RUNS_MAX, Result
 from certificate.output.junit import Case, render_cases
 from common.formats import FORMAT
-from common.text import escape_line, limit_list
+from common.text import WIDTH, escape_line, limit_list
 from common.verdict import Finding, Verdict
 from haproof.compare.comparison import Comparison, Row, list_values
 from haproof.compare.runs import Figure, Run
 from results.names import name_figure
 
-WIDTH, NAME_WIDTH, CHANGES_MAX, ITEMS_MAX, VALUE_LENGTH_MAX = 80, 44, 30, 10, 200
+NAME_WIDTH, CHANGES_MAX, ITEMS_MAX, VALUE_LENGTH_MAX = 44, 30, 10, 200
 SUITE = "haproof compare"
 HEADLINES = {
     Result.WORSE: "Worse",
@@ -208,7 +208,7 @@ def _join(values: Sequence[str]) -> str:
 
 
 def wrap_line(text: str, indent: str = "", width: int = WIDTH) -> str:
-    """For a terminal, without control characters."""
+    """For a terminal, without control characters. Unlike `fill`, this breaks long words, which a run may have."""
     wrapper = textwrap.TextWrapper(width, indent, f"{indent}  ", break_on_hyphens=False)
     return wrapper.fill(escape_line(text)) or indent
 

@@ -52,7 +52,7 @@ from pathlib import Path
 from urllib.parse import quote, quote_plus
 import pytest
 from pytest_bdd import scenarios, then
-from certificate.pytest_plugin import EVIDENCE
+from certificate.run.scenarios import EVIDENCE
 from certificate.verdict import NotTested
 from environments.load import find_environment, load_environment
 from provisioning.session import Session

@@ -20,7 +20,7 @@ from typer.testing import CliRunner
 from certificate import versions
 from certificate.history.archive import Archive
 from certificate.history.figures import FRONT_PAGE, collect_drill_figures, collect_scenario_figures
-from certificate.history.trend import compare_figures, effect
+from certificate.history.trend import Series, compare_figures
 from certificate.output.attestation import FILE, PUBLIC_KEY, NotSigned, ensure_own_key, sign, verify
 from certificate.output.evidence import Evidence, write_reports
 from certificate.promises import Promise
@@ -405,12 +405,12 @@ def test_redactor_hides_all_secrets_of_environment(monkeypatch: pytest.MonkeyPat
 
 def test_figure_is_worse_only_beyond_its_usual_variation() -> None:
     usual = [40.1, 40.9, 39.8, 40.4]
-    unchanged, worse = effect(41.0, usual), effect(52.0, usual)
+    unchanged, worse = Series(usual, [41.0]).effect, Series(usual, [52.0]).effect
     assert not unchanged.is_worse
     assert worse.is_worse
     assert worse.difference == pytest.approx(11.7)
     assert worse.low < worse.difference < worse.high
-    assert not effect(0.05, [0.0, 0.0, 0.0]).is_worse
+    assert not Series([0.0, 0.0, 0.0], [0.05]).effect.is_worse
 
 
 def test_comparison_corrects_for_number_of_figures() -> None:

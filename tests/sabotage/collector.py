@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from certificate.pytest_plugin import PLUGIN, Certificate, get_template
+from certificate.pytest_plugin import PLUGIN, Certificate
+from certificate.run.scenarios import get_template
 
 
 class ResultCollector(Certificate):

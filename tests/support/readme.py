@@ -9,7 +9,7 @@ from pathlib import Path
 from PIL import Image
 from playwright.sync_api import Browser, sync_playwright
 
-from certificate.commands import EXAMPLE
+from certificate import EXAMPLE
 
 ROOT = Path(__file__).parents[2]
 PICTURE = ROOT / "docs/images/certificate.png"
