@@ -7,7 +7,8 @@ import pytest
 
 from certificate.record import TOO_SLOW, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import NOT_REACHED
-from common.text import WIDTH, fill
+from common.text import WIDTH as WIDTH  # noqa: PLC0414 - `existing.advice` imports this name
+from common.text import fill
 from common.verdict import Verdict
 
 COLOURS = {Verdict.PROVEN: "green", Verdict.REFUTED: "red", Verdict.INCONCLUSIVE: "red", Verdict.NOT_TESTED: "yellow"}

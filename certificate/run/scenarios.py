@@ -149,7 +149,7 @@ class ScenarioResults:
 
 def _read_drills(run: ScenarioRun) -> tuple[list[Finding], list[str]]:
     """The stored results of a scenario's drills, and what has broken a rule. The scenario cannot end better."""
-    findings, broken = [], []
+    findings, broken = [], list[str]()
     for file in (folder / VERDICT for folder in run.folders):
         try:
             drill = DrillVerdict.read(file)

@@ -97,7 +97,7 @@ def _is_down_until(measured: Measurements, others: set[str], heal_s: float) -> b
     """Whether no statement was answered when a repair began, and none of the data nodes `others` was started."""
     outages = [measured.outages[name] for name in DATA if name in measured.outages]
     is_started = any(_was_ok(measured.probes, f"{MEMBER}{name}", heal_s) for name in others)
-    return bool(outages) and not is_started and all(any(_covers(one, heal_s) for one in own) for own in outages)
+    return bool(outages) and not is_started and all(any(_covers(one, heal_s) for one in found) for found in outages)
 
 
 def _covers(outage: Outage, at_s: float) -> bool:

@@ -1,5 +1,6 @@
 """`haproof chaos judge`, and the exit code of a drill's result."""
 
+import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,7 +9,7 @@ from pathlib import Path
 import typer
 from rich.console import Console
 
-from chaos.evaluation.drill import evaluate_record
+from chaos.evaluation.drill import COLLECT_AFTER, evaluate_record
 from chaos.evaluation.report import print_result
 from chaos.record.history import History
 from common.verdict import Verdict
@@ -29,6 +30,7 @@ def report_evaluation_errors() -> Iterator[None]:
 
 def judge_folder(folder: Path, *, verbose: bool) -> None:
     """Evaluate a saved record again; needs no target."""
+    gc.set_threshold(COLLECT_AFTER)
     history = History.read(folder)
     with report_evaluation_errors():
         result = evaluate_record(history)

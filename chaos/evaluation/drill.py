@@ -40,6 +40,7 @@ from results.waits import Wait
 
 # A change in the state of these parts does not mean that the target itself detected the fault.
 EXTERNAL_CHECKS = {"machines", "restarts", "endpoints", "site", "page caches", "MetalLB", "clock", CPU_TIME}
+COLLECT_AFTER = 1_000_000  # new objects; by default, the collector takes a third of the CPU time of a large record
 
 
 @dataclass(frozen=True)

@@ -35,8 +35,8 @@ def explain_missing_effect(history: History, fault: InjectedFault) -> str:
 
 def _explain_no_drops(history: History, fault: InjectedFault) -> str:
     """Earlier records have no counts, and neither have faults that filter no packets."""
-    seen = (one for one in history.select(StateChange) if one.subject == f"{DROPPED}{fault.label}")
-    count = next((one.state for one in own if one.at_s >= fault.inject_began_s), "")
+    counts = (one for one in history.select(StateChange) if one.subject == f"{DROPPED}{fault.label}")
+    count = next((one.state for one in counts if one.at_s >= fault.inject_began_s), "")
     if count.startswith(NO_RESPONSE):
         return f"its dropped packets could not be counted ({count})"
     return "no packet was dropped" if count == "0" else ""

@@ -16,9 +16,7 @@ def describe_splits(history: History, faults: Sequence[InjectedFault]) -> list[s
     """A sentence for each address that had several owners, and one for the SQL nodes; empty without such data."""
     lines = list(_describe_owners(history))
     owners = _group_owners(history)
-    unknown = [
-        address for address, changes in owners.items() if any(one.state.startswith(NO_RESPONSE) for one in changes)
-    ]
+    unknown = [address for address, seen in owners.items() if any(one.state.startswith(NO_RESPONSE) for one in seen)]
     lines += [f"the owner of {address} was not always known" for address in unknown]
     if owners and not lines:
         lines.append("no address had two owners")

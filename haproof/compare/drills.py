@@ -1,5 +1,6 @@
 """Reads a drill for a comparison."""
 
+import gc
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -58,9 +59,10 @@ def read_result(folder: Path) -> tuple[Run, Mapping[str, str]]:
 
 
 def _evaluate(folder: Path) -> Run:
-    from chaos.evaluation.drill import evaluate_record  # these imports take longer than most comparisons
+    from chaos.evaluation.drill import COLLECT_AFTER, evaluate_record  # slower than most comparisons
     from chaos.evaluation.report import build_verdict
 
+    gc.set_threshold(COLLECT_AFTER)
     record = history.History.read(folder)
     return _convert_verdict(folder, build_verdict(record, evaluate_record(record)))
 

@@ -7,9 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from certificate import record as certificate_record
-from certificate.record import ATTESTATION
+from certificate.record import ATTESTATION, CertificateUnreadable
 from chaos.record import history
-from common.errors import CommandError, describe_error
+from chaos.record.history import HistoryError
+from common.errors import describe_error
 from haproof.compare.drills import read_drill
 from haproof.compare.runs import Gap, Run, RunsUnreadable
 from results.names import VERDICT
@@ -100,9 +101,11 @@ def _create_unfinished(folder: Path, problem: str) -> Run:
 def _reading(folder: Path) -> Iterator[None]:
     try:
         yield
-    except (CommandError, OSError) as error:
-        raise RunsUnreadable(describe_error(error)) from error
     except Exception as error:  # the libraries have many errors for damaged data
+        from load.results.record import RecordError
+
+        if isinstance(error, RunsUnreadable | CertificateUnreadable | HistoryError | RecordError | OSError):
+            raise RunsUnreadable(describe_error(error)) from error
         reason = f"{type(error).__name__}: {describe_error(error).splitlines()[0]}"
         raise RunsUnreadable(
             f"{folder} has a result that is damaged ({reason}); remove that folder, and repeat the run"
