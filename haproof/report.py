@@ -18,6 +18,7 @@ from rich.console import Console
 from certificate.output.evidence import OUT
 from certificate.versions import list_components, read_software_version, read_version
 from common.errors import CommandError, naming_path
+from common.scripts import read_script
 from environments.load import find_environment, load_without_secrets, read_settings
 from environments.model import Environment, Machine
 from environments.private import hide_settings
@@ -25,7 +26,7 @@ from environments.site import ExistingSite
 from existing.cluster.session import open_site, recall_site
 from haproof.build_log import create_filter, find_log
 from haproof.location import TREE
-from nightly import runs
+from nightly import OUT as NIGHTS_OUT
 from provisioning.report import ProgressPrinter
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
 from results.names import VERDICT
@@ -35,14 +36,6 @@ LIMIT_S = 30  # for each command on a machine
 PART_MAX = 200_000  # characters
 UNREADABLE = "why the target cannot be read"
 RESULTS = ("certificate.json", VERDICT)
-ERRORS = """
-    grep PRETTY_NAME /etc/os-release; uname -r; df -hl -x tmpfs -x overlay
-    dpkg-query -W 'kube*' 'cri-tools' 'containerd*' 'mysql-cluster*' 'keepalived' 'varnish' 2> /dev/null | grep '\t.'
-    systemctl --failed --no-legend --plain
-    journalctl --quiet --no-pager --utc --since -24h --priority warning --lines 60
-    journalctl --quiet --no-pager --utc --since -24h --lines 3000 --unit 'kubelet*' --unit 'containerd*' \\
-        --unit 'ndb*' --unit 'mysql*' --unit 'haproof*' --unit 'cloudflared*' | grep -iE 'error|fail' | tail -n 40
-"""
 
 
 def run(env: str, file: Path | None) -> None:
@@ -79,23 +72,24 @@ def _collect(path: Path, environment: Environment | ExistingSite) -> Iterator[tu
     # Not the file's own text: a comment may hold a password.
     settings = hide_settings(read_settings(path), Redactor.of(environment))
     yield f"settings of {path.name}", json.dumps(settings, indent=1, ensure_ascii=False, default=str)
-    if isinstance(environment, Environment):
-        yield "last build", _attempt(lambda: _read(find_log(path)))
-    folders = [folder for out in (OUT, runs.OUT) for folder in (out / environment.name).glob("[0-9]*Z*")]
+    if isinstance(environment, ExistingSite):
+        yield from _collect_site(path, environment)
+    else:
+        yield from _collect_target(path, environment)
+
+
+def _collect_last_run(name: str) -> Iterator[tuple[str, str]]:
+    folders = [folder for out in (OUT, NIGHTS_OUT) for folder in (out / name).glob("[0-9]*Z*")]
     for folder in sorted(folders, key=lambda folder: folder.name)[-1:]:
-        for result in (file for name in RESULTS for file in sorted(folder.rglob(name))):
+        for result in (file for kind in RESULTS for file in sorted(folder.rglob(kind))):
             yield f"last test run: {result}", _read(result)
         logs = sorted(folder.glob("logs/*.txt"))
         yield f"last test run: logs in {folder}", "\n".join(f"--- {log.name}\n{_read(log)}" for log in logs)
-    yield from (
-        _collect_site(path, environment)
-        if isinstance(environment, ExistingSite)
-        else _collect_target(path, environment)
-    )
 
 
 def _collect_site(path: Path, site: ExistingSite) -> Iterator[tuple[str, str]]:
     """What its cluster shows now, or else what the last run has found."""
+    yield from _collect_last_run(site.name)
     try:
         facts = open_site(str(path), start=False).facts
     except EXPECTED_ERRORS as error:
@@ -108,14 +102,16 @@ def _collect_site(path: Path, site: ExistingSite) -> Iterator[tuple[str, str]]:
 
 
 def _collect_target(path: Path, environment: Environment) -> Iterator[tuple[str, str]]:
+    yield "last build", _attempt(lambda: _read(find_log(path)))
+    yield from _collect_last_run(environment.name)
     try:
         session = replace(open_session(str(path), start=False), limit_s=LIMIT_S, read_only=True)
         vms = session.hypervisor.vms()
     except EXPECTED_ERRORS as error:
         yield UNREADABLE, str(error)
         return
-    own = {vmid: vm.status for vmid, vm in vms.items() if session.environment.tag in vm.tags}
-    states = {machine: own.get(machine.vmid, "missing") for machine in environment.machines}
+    tagged = {vmid: vm.status for vmid, vm in vms.items() if session.environment.tag in vm.tags}
+    states = {machine: tagged.get(machine.vmid, "missing") for machine in environment.machines}
     running = [machine for machine, state in states.items() if state == "running"]
     yield "states of machines", "\n".join(f"{machine.name}: {state}" for machine, state in states.items())
     yield "versions of the target", _attempt(partial(_read_versions, session, is_whole=len(running) == len(states)))
@@ -155,7 +151,7 @@ def _plan(session: Session) -> str:
 
 
 def _read_errors(session: Session, machine: Machine) -> str:
-    done = session.shell.run(machine, ERRORS)
+    done = session.shell.run(machine, read_script(__file__, "recent_errors.sh"))
     return done.stdout + done.stderr
 
 

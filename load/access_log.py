@@ -90,14 +90,14 @@ class _Reader:
 
 
 def read_access_log(
-    *files: Path, folder: str = "/", own_hosts: Iterable[str] = (), chosen_hosts: Iterable[str] = ()
+    *files: Path, folder: str = "/", site_hosts: Iterable[str] = (), chosen_hosts: Iterable[str] = ()
 ) -> AccessLog:
     """The traffic of the site in `folder`. Files and lines may be in any order; raises LogUnreadable.
 
-    `own_hosts` are the site's names by its environment, and `chosen_hosts` replace them.
+    `site_hosts` are the site's names by its environment, and `chosen_hosts` replace them.
     """
     distinct = sorted({os.path.realpath(file): file for file in files}.values())
-    name, reader = _name_files(distinct), _Reader(folder, TrafficByHost(own_hosts, chosen_hosts))
+    name, reader = _name_files(distinct), _Reader(folder, TrafficByHost(site_hosts, chosen_hosts))
     for file in distinct:
         reader.read(file)
     if not reader.traffic.pages:

@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -21,8 +21,8 @@ from common.poll import DeadlineExceeded, NotYet, poll
 from existing.cluster.scheduling.nodes import UNREACHABLE
 from health.built import TargetState
 from load.capacity.result import DATA_NODE_DOWN, NO_FAULT, WORKER_DOWN
+from load.plan import LoadNotStarted
 from load.results.record import EventMark
-from load.run import LoadNotStarted
 from provisioning.actions.addons import replace_pods
 from provisioning.actions.site import SiteRunning, site_pods, unready_replicas
 from provisioning.session import Session
@@ -60,19 +60,11 @@ CONDITIONS: Mapping[str, MachineOutage | None] = {
 
 
 @contextmanager
-def keep_condition(session: Session, env: str, condition: str, seed: int) -> Iterator[None]:
-    """Keep a condition while the block runs, and undo it afterwards, even if this process dies.
+def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) -> Iterator[None]:
+    """Keep a machine powered off while the block runs, and undo that afterwards, even if this process dies.
 
     Raises LoadNotStarted if the target does not become healthy first, and the errors of injecting and healing.
     """
-    outage = CONDITIONS[condition]
-    with keep_outage(session, env, outage, seed) if outage else nullcontext():
-        yield
-
-
-@contextmanager
-def keep_outage(session: Session, env: str, outage: MachineOutage, seed: int) -> Iterator[None]:
-    """Like `keep_condition`, for the power cut of any machine; raises LoadNotStarted and its other errors."""
     target = TargetState(session)
     try:
         with raising_discarded_interrupts():

@@ -1,6 +1,5 @@
 """Checks an owner's locustfile before a run. A process of its own imports it, because Locust patches Python."""
 
-import codecs
 import json
 import logging
 import re
@@ -9,8 +8,8 @@ import sys
 from pathlib import Path
 
 from common.text import escape_line
+from load.plan import LoadNotStarted
 from load.results.record import Locustfile
-from load.run import LoadNotStarted
 
 LOG = logging.getLogger(__name__)
 IMPORT_TIMEOUT_S = 60
@@ -21,11 +20,9 @@ LOCUST_WARNING = re.compile(r"/locust/[\w/]+\.py:\d+: \w*Warning: (.+)")
 def inspect_locustfile(file: Path) -> Locustfile:
     """The checksums and user classes of a locustfile. Sends no request; raises LoadNotStarted."""
     try:
-        source = file.read_bytes()
+        file.read_bytes()
     except OSError as error:
         raise LoadNotStarted(f"{file} cannot be read: {error.strerror}") from error
-    if source.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or b"\0" in source[:4]:
-        raise LoadNotStarted(f"{file} is UTF-16 or UTF-32; save it as UTF-8")
     command = [sys.executable, "-m", "load.workers.locustfile_import", str(file)]
     try:
         process = subprocess.run(

@@ -19,6 +19,10 @@ ORDER_GRACE_S, ORDER_GRACE_PAUSES = 30.0, 10
 REQUEST_RATE_MAX = 100.0  # per second, without permission: a little more than ten readers send
 
 
+class LoadNotStarted(Exception):
+    """Nothing was sent; the message says why, and what to do."""
+
+
 class Editor(BaseModel, frozen=True, extra="forbid"):
     """An account of the site, and the headers that Cloudflare Access demands from programs.
 
@@ -55,51 +59,36 @@ class ShopPlan(BaseModel, frozen=True, extra="forbid"):
 
 
 class Plan(BaseModel, frozen=True, extra="forbid"):
-    """A load test. `resolve` maps names to addresses, like curl's --resolve; `ca` is PEM text.
-
-    Each worker has at most `in_flight_max` visits in progress, and does not send further visitors. Visitors pause
-    for `think_s` on average between pages. Without `poisson_seed`, they arrive at even intervals. The names of new
-    posts and files start with `mark`. Visitors choose among the paths `pages`, or else the posts on the front page.
-
-    A `locustfile` takes the place of `weights`. Its requests get `headers`. `denial` says why it may neither write nor
-    send more than REQUEST_RATE_MAX, and is empty if it may. A `replay` takes the place of `weights`, too.
-    Customers order in the `shop`, which is known only when the run's product exists.
-
-    `has_cache`: the site has a page cache, so stored responses are counted. With `past_cache`, visitors ask for none.
-
-    `front_pages` are copies of the page at `url` from before the run, as Latin-1: responses must have their content.
-    Without `checks_pages`, the site is another application than WordPress, and any status 200 is a response.
-    Visitors load at most `assets_max` assets of a page. The run stops when the site has been down for `patience_s`,
-    or when the p95 of a kind of request can no longer be at most `stop_p95_ms`.
-    """
+    """A load test."""
 
     url: Url
     segments: Annotated[tuple[Segment, ...], Field(min_length=1)]
-    poisson_seed: int | None = None
+    poisson_seed: int | None = None  # without a seed, visitors arrive at even intervals
     weights: Mapping[Visit, Annotated[float, Field(ge=0)]]
-    think_s: Annotated[float, Field(ge=0)] = 0.0
+    think_s: Annotated[float, Field(ge=0)] = 0.0  # mean pause between pages
     workers: Annotated[int, Field(ge=1)] = 1
-    in_flight_max: Annotated[int, Field(ge=1)] = 1000
+    in_flight_max: Annotated[int, Field(ge=1)] = 1000  # visits in progress of a worker; further visitors are not sent
     timeout_s: Annotated[float, Field(gt=0)] = 10.0
     keep_connections: bool = False
-    resolve: Mapping[str, str] = {}
-    ca: str = ""
+    resolve: Mapping[str, str] = {}  # addresses by name, like curl's --resolve
+    ca: str = ""  # PEM text
     editor: Editor | None = None
     contact: Contact = ""
-    mark: str = "haproof-load-"
-    pages: tuple[str, ...] = ()
-    locustfile: Locustfile | None = None
-    headers: Annotated[Mapping[str, str], Field(repr=False)] = {}
-    denial: str = "this run has no permission"
-    has_cache: bool = False
-    past_cache: bool = False
+    name_prefix: str = "haproof-load-"  # of new posts and files
+    pages: tuple[str, ...] = ()  # paths that visitors choose among; by default, the posts on the front page
+    locustfile: Locustfile | None = None  # takes the place of `weights`
+    headers: Annotated[Mapping[str, str], Field(repr=False)] = {}  # for the requests of a locustfile
+    why_not_permitted: str = "this run has no permission"  # to write or to exceed REQUEST_RATE_MAX; empty if permitted
+    has_cache: bool = False  # the site has a page cache, so stored responses are counted
+    bypass_cache: bool = False
+    # Copies of the page at `url` from before the run, as Latin-1. Responses must have the content of these copies.
     front_pages: Annotated[tuple[str, ...], Field(repr=False)] = ()
-    checks_pages: bool = True
-    replay: Replay | None = None
-    assets_max: int | None = None
-    patience_s: float = PATIENCE_S
-    stop_p95_ms: float | None = None
-    shop: ShopPlan | None = None
+    checks_pages: bool = True  # false for another application than WordPress: then any status 200 is a response
+    replay: Replay | None = None  # takes the place of `weights`
+    assets_max: int | None = None  # that a visitor loads of a page
+    stop_after_down_s: float = PATIENCE_S
+    stop_p95_ms: float | None = None  # the run stops when the p95 of a kind of request can no longer meet this limit
+    shop: ShopPlan | None = None  # known only when the run's product exists
 
     @model_validator(mode="after")
     def _check_visits(self) -> "Plan":

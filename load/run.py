@@ -15,8 +15,6 @@ from urllib.parse import urljoin
 
 import requests
 
-from clients.public import PublicHost
-from clients.public_name import NoRecord, require_record
 from clients.wordpress import is_confidential
 from common.exits import note_start
 from common.interrupts import raising_discarded_interrupts
@@ -24,71 +22,36 @@ from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS
 from common.redaction.urls import list_url_secrets
-from environments.model import NO_EDGE, Environment, Visit
-from environments.site import ExistingSite
+from environments.model import Visit
 from existing.cluster.session import AnySession
-from health.existing_front_page import connect_visitor
 from load.brake import CHALLENGE_HEADER, explain_throttling, name_refusal
-from load.plan import Editor, Plan
+from load.plan import Editor, LoadNotStarted, Plan
 from load.results import record
 from load.results.record import FILE, NOT_SAVED, STARTED, RecordError, RecordHeader
+from load.subject import LoadTarget, Subject, create_subject
 from provisioning.actions.site import create_private_route
-from provisioning.edge.publish import load_suite_token
 from provisioning.session import Session
 from results.redaction import Redactor
 
-SITE_ADDRESSES = ("vip", "public")  # values of --to for the environment's own site; any other is a URL
 CHECK_TIMEOUT_S = 10
 END_TIMEOUT_S = 30  # for a process of the generator to exit
 SECRET_MIN = 32
 NO_TEXTS = ("kind", "environment", "latencies", "sha256")  # fields of a record that the filter for secrets leaves
 FEWER_ASSETS = "visitors loaded only {} assets of a page: all of them need a lower --rate, or --chaos NAME"
-OWN_PAGES = 20  # each is opened once before the run
-
-
-class LoadNotStarted(Exception):
-    """Nothing was sent; the message says why, and what to do."""
+PAGES_MAX = 20  # each is opened once before the run
 
 
 class LoadIncomplete(Exception):
     """The run stopped early; its record has the results so far, marked incomplete."""
 
 
-@dataclass(frozen=True)
-class LoadTarget:
-    """Where visitors go, and what they need to get there."""
-
-    url: str
-    resolve: dict[str, str]
-    ca: str
-    headers: dict[str, str]
-
-
 def resolve_target(session: AnySession, where: str) -> LoadTarget:
     """The place that `--to` names: `vip`, `public` or a URL; raises LoadNotStarted."""
-    environment = session.environment
-    if isinstance(environment, ExistingSite):
-        site = environment.site
-        url = site.base + (site.probe or "/") if where in SITE_ADDRESSES else where
-        if url.startswith(f"{site.origin}/"):
-            return LoadTarget(url, {}, Path(site.ca).read_text() if site.ca else "", {})
-    elif where == "vip":
-        return LoadTarget(f"http://{environment.wordpress.vip}/", {}, "", {})
-    elif where == "public":
-        if environment.edge is None:
-            raise LoadNotStarted(f"{NO_EDGE}; use --to vip")
-        edge = environment.edge
-        try:
-            require_record(edge)
-        except NoRecord as error:
-            raise LoadNotStarted(str(error)) from error
-        ca = Path(edge.ca).read_text() if edge.ca else ""
-        resolve = {edge.public_host: str(edge.resolve)} if edge.resolve else {}
-        token = load_suite_token(environment, session.state)
-        return LoadTarget(f"https://{edge.public_host}/", resolve, ca, token.headers if token else {})
+    if target := create_subject(session).locate(where):
+        return target
     if not where.startswith(("http://", "https://")):
         raise LoadNotStarted(f"--to: expected vip, public, or a URL with http:// or https://, got “{where}”")
-    return LoadTarget(where, {}, "", {})
+    return LoadTarget(where)
 
 
 def create_editor(session: Session, target: LoadTarget) -> Editor:
@@ -98,14 +61,9 @@ def create_editor(session: Session, target: LoadTarget) -> Editor:
     return Editor(user=site.admin_user, password=site.admin_password.reveal(), headers=target.headers, route=route)
 
 
-def _open_browser(environment: Environment | ExistingSite, plan: Plan) -> requests.Session:
-    # Only the environment's public host has `resolve` or `ca`; its session uses both.
-    if not (plan.resolve or plan.ca):
-        browser = requests.Session()
-    elif isinstance(environment, ExistingSite):
-        browser = connect_visitor(environment.site, environment.site.origin).session
-    else:
-        browser = PublicHost.of(environment.public_side).session()
+def _open_browser(subject: Subject, plan: Plan) -> requests.Session:
+    # Only the environment's public host has `resolve` or `ca`.
+    browser = subject.open_public_browser() if plan.resolve or plan.ca else requests.Session()
     browser.trust_env = False
     browser.proxies = {}  # visitors use no proxy either
     browser.headers["User-Agent"] = plan.user_agent
@@ -115,11 +73,11 @@ def _open_browser(environment: Environment | ExistingSite, plan: Plan) -> reques
 
 
 @raising_discarded_interrupts()
-def list_pages(environment: Environment | ExistingSite, plan: Plan) -> tuple[str, ...]:
-    """Paths of the site's own pages, for `Plan.pages`; sends no request if no visit needs them."""
+def list_pages(subject: Subject, plan: Plan) -> tuple[str, ...]:
+    """Paths of the site's pages, for `Plan.pages`; sends no request if no visit needs them."""
     if not any(plan.weights.get(visit) for visit in (Visit.READ, Visit.COMMENT)):
         return ()
-    with _open_browser(environment, plan) as browser:
+    with _open_browser(subject, plan) as browser:
 
         def fetch(path: str) -> tuple[int, bytes]:
             path = path if path.startswith(plan.folder) else plan.folder + path[1:]
@@ -128,7 +86,7 @@ def list_pages(environment: Environment | ExistingSite, plan: Plan) -> tuple[str
                 _stop_if_throttled(reply, f"HTTP {reply.status_code}")
             return reply.status_code, reply.content
 
-        return tuple(path for path in find_own_pages(fetch, OWN_PAGES) if path.startswith(plan.folder))
+        return tuple(path for path in find_own_pages(fetch, PAGES_MAX) if path.startswith(plan.folder))
 
 
 def _stop_if_throttled(reply: requests.Response, problem: str) -> None:
@@ -139,9 +97,9 @@ def _stop_if_throttled(reply: requests.Response, problem: str) -> None:
 
 
 @raising_discarded_interrupts()
-def check_site(environment: Environment | ExistingSite, plan: Plan) -> bytes:
+def check_site(subject: Subject, plan: Plan) -> bytes:
     """Check that the first page is served without a redirect, and return it if it is HTML; raises LoadNotStarted."""
-    url, browser = str(plan.url), _open_browser(environment, plan)
+    url, browser = str(plan.url), _open_browser(subject, plan)
     try:
         reply = browser.get(url, timeout=CHECK_TIMEOUT_S, allow_redirects=False)
     except requests.RequestException as error:
@@ -303,11 +261,8 @@ def insert_lines(
 
     `incomplete` is what else went wrong; it makes the run invalid.
     """
-    lines_before = record.read(folder)
-    ends = [
-        line.model_copy(update={"incomplete": line.incomplete or incomplete})
-        for line in lines_before
-        if isinstance(line, record.End)
-    ]
-    others = [line for line in lines_before if not isinstance(line, record.End)]
+    old = record.read(folder)
+    others = [line for line in old if not isinstance(line, record.End)]
+    ends = [line for line in old if isinstance(line, record.End)]
+    ends = [end.model_copy(update={"incomplete": end.incomplete or incomplete}) for end in ends]
     record.write(folder / FILE, (redactor or Redactor()).data([*others, *lines, *ends], keep=NO_TEXTS))

@@ -8,8 +8,7 @@ from chaos.record.shoppers import MAIL_DOMAIN
 from common.errors import describe_error
 from common.interrupts import raising_discarded_interrupts
 from health.built import UNREACHABLE_ERRORS
-from load.plan import ShopPlan
-from load.run import LoadNotStarted
+from load.plan import LoadNotStarted, ShopPlan
 from provisioning.session import Session
 
 

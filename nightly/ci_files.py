@@ -8,10 +8,9 @@ from pathlib import Path
 from certificate.output.junit import Case, list_cases, render_cases
 from certificate.record import Record
 from common.verdict import Finding
+from nightly import JUNIT, SUMMARY
 from nightly.memory import Problem
 from nightly.problems import describe_problems
-
-JUNIT, SUMMARY = "junit.xml", "summary.md"
 
 
 def remove_files(folder: Path) -> None:

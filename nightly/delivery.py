@@ -1,4 +1,4 @@
-"""Sends messages through Apprise, and calls the heartbeat. Their addresses are secrets, so errors name only keys."""
+"""Sends messages through Apprise, and calls the heartbeat. The addresses are secrets, so errors name only keys."""
 
 import logging
 import re
@@ -17,7 +17,7 @@ REFUSED = "The receiver refused the text of this message. See `haproof status`, 
 
 
 def create_receiver(address: SecretRef) -> apprise.Apprise:
-    """Raises SecretMissing, also if Apprise does not understand the address."""
+    """The Apprise client for an address; raises SecretMissing, also if Apprise does not understand the address."""
     logging.getLogger("apprise").disabled = True  # its warnings quote addresses
     receiver = apprise.Apprise(asset=apprise.AppriseAsset(app_id="haproof", app_desc="haproof", async_mode=False))
     if not receiver.add(address.reveal()):
@@ -29,7 +29,7 @@ def create_receiver(address: SecretRef) -> apprise.Apprise:
 
 
 def send(address: SecretRef, message: Message) -> str:
-    """Why a message was not delivered; empty if it was."""
+    """Send a message. Returns why the delivery failed, or an empty string."""
     try:
         receiver = create_receiver(address)
     except SecretMissing as error:
@@ -38,8 +38,8 @@ def send(address: SecretRef, message: Message) -> str:
     return "" if is_sent else f"the receiver in {address} does not respond, or refuses the message"
 
 
-def send_somehow(address: SecretRef, message: Message, *, blocks_others: bool) -> str:
-    """Like `send`, but a refused message is tried in parts, and at last without its text if it `blocks_others`."""
+def send_with_fallbacks(address: SecretRef, message: Message, *, blocks_others: bool) -> str:
+    """Like `send`: whole, then in parts, then a placeholder if the message `blocks_others` that wait behind it."""
     why, parts = send(address, message), PART.findall(message.body)
     if why and (len(parts) > 1 or blocks_others):
         for number, part in enumerate(parts, start=1):
@@ -65,7 +65,7 @@ def deliver(memory: Memory, receivers: Mapping[str, SecretRef]) -> list[str]:
     for name, address in receivers.items():
         waiting = [message for message in memory.outbox if name in message.waiting]
         for message in waiting:
-            if why := send_somehow(address, message, blocks_others=message is not waiting[-1]):
+            if why := send_with_fallbacks(address, message, blocks_others=message is not waiting[-1]):
                 errors.append(f"nightly.notify.{name}: {why}; the message is kept for the next try")
                 break
             message.waiting.remove(name)

@@ -5,21 +5,17 @@ from contextlib import contextmanager
 from datetime import datetime
 from enum import StrEnum
 from fcntl import LOCK_EX, flock
-from os import fsync
 from pathlib import Path
 
 from pydantic import BaseModel, Field, ValidationError
 
 from clients.local_state import base
-from common.errors import CommandError
+from common import atomic_file
 from common.formats import Versioned
 from environments.model import Environment
 from environments.site import ExistingSite
+from nightly import NightError
 from provisioning.target.identity import hash_placement
-
-
-class NightError(CommandError):
-    """A command cannot do its work; the message says why, and what to do."""
 
 
 class Severity(StrEnum):
@@ -73,8 +69,4 @@ def open_memory(environment: Environment | ExistingSite) -> Iterator[Memory]:
             why = error.errors()[0]["msg"]
             raise NightError(f"{file} cannot be read: {why}; without it, open problems are reported again") from error
         yield memory
-        with file.with_suffix(".new").open("w", encoding="utf-8") as new:
-            new.write(memory.model_dump_json(indent=1))
-            new.flush()
-            fsync(new.fileno())
-        file.with_suffix(".new").replace(file)
+        atomic_file.write_bytes(file, memory.model_dump_json(indent=1).encode(), 0o600)

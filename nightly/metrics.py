@@ -10,8 +10,11 @@ from common.verdict import Verdict
 from nightly.memory import Memory
 
 
-def collect(name: str, memory: Memory, record: Record | None, began: datetime, ended: datetime) -> CollectorRegistry:
-    """The metrics of the environment `name`. Without a certificate, those of promises and usage are left out."""
+def write(file: Path, name: str, memory: Memory, record: Record | None, began: datetime, ended: datetime) -> None:
+    """Replace the file at once with the metrics of the environment `name`, readable for node_exporter's user.
+
+    Without a certificate, the metrics of promises and usage are left out. Raises OSError.
+    """
     registry = CollectorRegistry()
 
     def add(metric: str, meaning: str, labels: tuple[str, ...], values: dict[tuple[str, ...], float]) -> None:
@@ -41,10 +44,5 @@ def collect(name: str, memory: Memory, record: Record | None, began: datetime, e
             ("resource",),
             {(usage.name,): usage.share / usage.limit for usage in record.usage},
         )
-    return registry
-
-
-def write(file: Path, registry: CollectorRegistry) -> None:
-    """Replace the file at once, readable for node_exporter's user; raises OSError."""
     write_to_textfile(str(file), registry)
     file.chmod(0o644)

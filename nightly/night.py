@@ -17,10 +17,10 @@ from common.verdict import Finding, Verdict
 from environments.model import Environment
 from environments.permission import explain_denial
 from environments.site import ExistingSite
-from nightly import ci_files, delivery, metrics, rotation
+from nightly import OUT, ci_files, delivery, metrics, rotation
 from nightly.memory import Problem, Severity, open_memory
 from nightly.problems import CHECK, DRILL, Results, compare, write_message
-from nightly.runs import OUT, Commands
+from nightly.runs import Commands
 from nightly.thinning import thin_out
 from results.redaction import Redactor
 
@@ -29,7 +29,7 @@ DRILLS_TRIED_MAX = 5  # in one night, until the target supports one
 
 @dataclass(frozen=True)
 class Summary:
-    """The `problems` that are open after a night, and `errors` of its own, such as a message that was not delivered."""
+    """The `problems` that are open after a night, and the night's `errors`, such as an undelivered message."""
 
     problems: dict[str, Problem]
     errors: list[str]
@@ -81,8 +81,8 @@ class Night:
             self._errors += delivery.deliver(memory, settings.notify)
         try:
             if settings.metrics_file:
-                registry = metrics.collect(self.environment.name, memory, record, results.now, self.read_clock())
-                metrics.write(Path(os.path.expanduser(settings.metrics_file)), registry)
+                file = Path(os.path.expanduser(settings.metrics_file))
+                metrics.write(file, self.environment.name, memory, record, results.now, self.read_clock())
         except OSError as error:
             self._errors.append(f"nightly.metrics_file cannot be written: {error}")
         with self._writing_ci_files():

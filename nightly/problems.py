@@ -37,18 +37,18 @@ class Results:
     def add_refusal(self, drill: str, finding: Finding) -> None:
         """Warn of a drill that was refused as unsafe, until it has another result."""
         subject, reason = f"{DRILL}{drill}, which was refused", finding.reason.partition(f"not tested: {REFUSED}")[2]
-        if finding.verdict is Verdict.NOT_TESTED and reason:
-            text = f"{DRILL}{drill} is not tested: {reason}"
-            self.wrong[subject] = Problem(severity=Severity.WARNING, text=text, since=self.now)
-        else:
-            self.well.add(subject)
+        is_refused = finding.verdict is Verdict.NOT_TESTED and reason
+        self._set_warning(subject, f"{DRILL}{drill} is not tested: {reason}" if is_refused else "")
 
     def add_slower(self, drill: str, text: str) -> None:
         """Warn of a drill that has passed with slower figures than before, until it passes without any."""
+        self._set_warning(f"{DRILL}{drill}{SLOWER}", text)
+
+    def _set_warning(self, subject: str, text: str) -> None:
         if text:
-            self.wrong[f"{DRILL}{drill}{SLOWER}"] = Problem(severity=Severity.WARNING, text=text, since=self.now)
+            self.wrong[subject] = Problem(severity=Severity.WARNING, text=text, since=self.now)
         else:
-            self.well.add(f"{DRILL}{drill}{SLOWER}")
+            self.well.add(subject)
 
     def add_record(self, record: Record, open_subjects: Collection[str]) -> None:
         """Add the scenarios and warnings of a certificate."""
@@ -56,9 +56,7 @@ class Results:
         for scenario in record.scenarios:
             self.add(scenario.name, scenario.finding)
         for notice in record.warnings:
-            self.wrong[f"{WARNING}{notice.subject}"] = Problem(
-                severity=Severity.WARNING, text=notice.text, since=self.now
-            )
+            self._set_warning(f"{WARNING}{notice.subject}", notice.text)
         # A scenario that crashed has measured nothing. One that an upgrade has renamed would stay open for ever.
         if not any(scenario.verdict is Verdict.INCONCLUSIVE for scenario in record.scenarios):
             known = {CHECK, *self.wrong, *(scenario.name for scenario in record.scenarios)}

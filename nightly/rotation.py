@@ -1,5 +1,6 @@
 """Which of the tests that do not run every night are due."""
 
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -38,7 +39,7 @@ def read_drill_results(environment: Environment | ExistingSite, archive: Archive
     """The last result of each drill that was ever tested, by a night, a certification or `chaos run`."""
     scenarios = list_scenarios(FEATURES)
     results = {}
-    for drill in _list_site_drills(environment) if isinstance(environment, ExistingSite) else DRILLS.values():
+    for drill, _ in _estimate_drills(environment, is_durable=True):
         names = [one.name for one in scenarios if any(step.name == drill.when for step in one.steps)]
         runs = [archive.get_last_result(environment.name, name) for name in (drill.description, *names)]
         if last := max(filter(None, runs), key=lambda run: run.began, default=None):
@@ -75,17 +76,22 @@ def list_due_drills(
     """
     declared = environment.nightly.drill_hours
     left = Hours.parse(declared).compute_time_left(now) if declared else timedelta()
+    fitting = [drill for drill, need_s in _estimate_drills(environment, is_durable) if need_s <= left.total_seconds()]
+    return sorted(fitting, key=lambda drill: last_run.get(drill.name, NEVER))
+
+
+def _estimate_drills(environment: Environment | ExistingSite, is_durable: bool) -> Iterator[tuple[Drill, float]]:
+    """The target's drills, the core ones first, with the seconds that each needs: infinite if no night may run it."""
     if isinstance(environment, ExistingSite):
-        drills = [drill for drill in _list_site_drills(environment) if drill.hold_s + ROUND_S <= left.total_seconds()]
-        return sorted(drills, key=lambda drill: last_run.get(drill.name, NEVER))
+        yield from ((drill, drill.hold_s + ROUND_S) for drill in _list_site_drills(environment))
+        return
     unattended = environment.model_copy(update={"chaos": environment.chaos.model_copy(update={"manual_power": False})})
     prevented = {gap.drill for gap in forecast_gaps(unattended, DRILLS.values())}
-    fitting = [
-        drill
-        for drill in DRILLS.values()
-        if drill.name not in prevented
-        and (is_durable or not may_stop_database(environment, drill))
-        and (not drill.splits or drill.name in environment.nightly.extra_drills)
-        and sum(fault_s + ROUND_S for fault_s in estimate_fault_times_s(environment, drill)) <= left.total_seconds()
-    ]
-    return sorted(fitting, key=lambda drill: (last_run.get(drill.name, NEVER), not drill.core))
+    for drill in sorted(DRILLS.values(), key=lambda drill: not drill.core):
+        may_run = (
+            drill.name not in prevented
+            and (is_durable or not may_stop_database(environment, drill))
+            and (not drill.splits or drill.name in environment.nightly.extra_drills)
+        )
+        times_s = estimate_fault_times_s(environment, drill) if may_run else [math.inf]
+        yield drill, sum(fault_s + ROUND_S for fault_s in times_s)

@@ -16,9 +16,9 @@ from certificate.record import CertificateUnreadable, Record
 from chaos.baseline import SLOWER
 from chaos.own.feature import NO_OWN_DRILLS
 from common.verdict import Finding, Verdict
+from nightly import OUT
 from results.names import VERDICT
 
-OUT = Path("out/nights")
 # Then a command is interrupted as by Ctrl-C, which heals faults and writes a certificate.
 TIMEOUT_S, KILL_AFTER_S = 3 * 3600, 600
 LINES_QUOTED = 8

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from common.folders import find_user_folder
 from environments.target import Target
+from nightly import NightError
 from nightly.jobs import TEMPLATES, list_variables, spell_permission
-from nightly.memory import NightError
 
 TREE = Path(__file__).parents[1]
 SYSTEM_UNITS = Path("/etc/systemd/system")
@@ -61,16 +61,12 @@ class Schedule:
     @property
     def folder(self) -> Path:
         """Where the units belong."""
-        return _find_configuration() / "systemd/user" if self.for_user else SYSTEM_UNITS
+        return find_user_folder("CONFIG") / "systemd/user" if self.for_user else SYSTEM_UNITS
 
     @property
     def secrets_file(self) -> Path:
         """The file with the variables that the environment's secrets refer to."""
-        return _find_configuration() / "haproof" / f"{self.environment.name}.env"
-
-    def list_variables(self) -> list[str]:
-        """The names of those variables."""
-        return list_variables(self.environment)
+        return find_user_folder("CONFIG") / "haproof" / f"{self.environment.name}.env"
 
     def render_units(self) -> dict[str, str]:
         """The units by name, which run in the current folder; raises NightError."""
@@ -127,7 +123,7 @@ class Schedule:
     def _require_secrets_file(self, units: Mapping[str, str]) -> None:
         file = self.secrets_file
         defined = re.findall(r"^\s*(\w+)=", file.read_text(), re.MULTILINE) if file.exists() else []
-        if units and (missing := [name for name in self.list_variables() if name not in defined]):
+        if units and (missing := [name for name in list_variables(self.environment) if name not in defined]):
             raise NightError(
                 f"systemd lacks the variables of your shell, and nothing was changed. Write {', '.join(missing)} "
                 f"as NAME=value into {file}, with mode 600; or use file:PATH for these secrets"
@@ -138,7 +134,3 @@ class Schedule:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise NightError(f"`{' '.join(command)}` failed: {' '.join(done.stderr.split())}")
-
-
-def _find_configuration() -> Path:
-    return find_user_folder("CONFIG")

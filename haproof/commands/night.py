@@ -48,9 +48,9 @@ def setup(
     ] = False,
 ) -> None:
     """Let systemd start nightly runs, or print a CI job."""
-    from nightly import commands
+    from nightly.setup import set_up
 
-    commands.setup(env, chaos, ci, dry_run=dry_run, user=user, remove=remove, change=change)
+    set_up(env, chaos, ci, dry_run=dry_run, user=user, remove=remove, change=change)
 
 
 @app.command(name="test-message")

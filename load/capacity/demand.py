@@ -8,8 +8,7 @@ that the busiest one had at the capacity.
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-
-import numpy as np
+from statistics import linear_regression
 
 from environments.roles import Role
 from load.capacity.result import CapacitySearch, TrialRecord
@@ -174,7 +173,7 @@ def _is_saturated(machine: str, loads: Sequence[MachineLoad]) -> bool:
 def _fit_idle_use(machine: MachineLoad, trials: Sequence[TrialRecord]) -> float | None:
     """Where the line through its use meets the rate 0; None unless it was sampled at different rates."""
     points = [(trial.rate, one.cpu) for trial in trials for one in trial.machines if one.machine == machine.machine]
-    rates, uses = np.array(points).T
-    if rates.max() < SPREAD_MIN * rates.min():
+    rates, uses = zip(*points, strict=True)
+    if max(rates) < SPREAD_MIN * min(rates):
         return None
-    return max(0.0, float(np.polyfit(rates, uses, 1)[1]))
+    return max(0.0, linear_regression(rates, uses).intercept)

@@ -1,18 +1,13 @@
 """The report of a capacity search: a page, JSON and CSV."""
 
-import csv
-import io
-import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from markupsafe import Markup
 
-from common.digests import FILES, list_digests
-from common.formats import FORMAT
 from load.capacity import usl
 from load.capacity.answers import answer_questions, format_hourly, list_losses, name_role
 from load.capacity.demand import fit_demand
@@ -20,11 +15,12 @@ from load.capacity.result import FILE, CapacityResult, CapacitySearch
 from load.capacity.search import HOLDS, Phase, format_rate
 from load.capacity.sizing import SaturationPoint, estimate_sizes, find_saturation_point, fit_law
 from load.capacity.traffic import Traffic
-from load.results.chart_style import BAD, FAULT, FIRST, SECOND, figure, legend, logarithmic, svg
-from load.results.files import write_whole
+from load.results.charts import mark_objective
 from load.results.machine_load import MachineLoad, describe_bottleneck
 from load.results.objective import HOUR_S
-from load.results.report import DATA, PAGE, render_template
+from load.results.record import RecordHeader, write_whole
+from load.results.rendering import FAULT, FIRST, SECOND, TEMPLATES, Axis, Series, draw_chart
+from load.results.report import PAGE, write_data, write_table
 
 TABLE = "trials.csv"
 
@@ -86,10 +82,9 @@ class ConditionRow:
 def write(folder: Path) -> CapacityResult:
     """Write page, JSON and CSV next to the results of a search; raises RecordError and OSError."""
     result = CapacityResult.read(folder)
-    write_whole(folder / TABLE, convert_to_csv(result))
+    write_table(folder / TABLE, _list_trials(result))
     write_whole(folder / PAGE, render_page(result))
-    digests = {FILES: list_digests(folder / name for name in (FILE, TABLE, PAGE))}
-    write_whole(folder / DATA, json.dumps(convert_to_json(result) | digests, indent=2, allow_nan=False) + "\n")
+    write_data(folder, result.header, convert_to_json(result), (FILE, TABLE, PAGE))
     return result
 
 
@@ -134,21 +129,13 @@ def describe_unfinished(result: CapacityResult) -> str:
 
 
 def convert_to_json(result: CapacityResult) -> dict[str, Any]:
-    """The report as JSON; infinite values become null."""
-    header, demand = result.header, result.healthy and fit_demand(result.healthy)
+    """The results for the JSON file; infinite values become null."""
+    demand = result.healthy and fit_demand(result.healthy)
     conditions = [
         {**asdict(row), "law": _convert_law(row.law), "trials": [trial.model_dump() for trial in search.trials]}
         for row, search in zip(summarize_conditions(result), result.searched, strict=True)
     ]
     return {
-        "format": FORMAT,
-        "environment": header.environment,
-        "url": header.url,
-        "command": header.command,
-        "locustfile": header.locustfile and header.locustfile.model_dump(),
-        "access_log": header.access_log,
-        "began": header.began.isoformat(),
-        "objective": dict(header.objective),
         "incomplete": result.incomplete,
         "peak_rate": result.peak_rate,
         "orders_per_hour": HOUR_S * rate if result.healthy and (rate := result.healthy.order_rate) else None,
@@ -178,21 +165,17 @@ def _convert_law(law: usl.ScalabilityLaw | None) -> dict[str, Any] | None:
     return {**intervals, "confidence": usl.CONFIDENCE, "peak_at_once": peak_at}
 
 
-def convert_to_csv(result: CapacityResult) -> str:
-    """The trials as CSV, one line each."""
-    text = io.StringIO()
-    table = csv.writer(text)
+def _list_trials(result: CapacityResult) -> Iterator[list[object]]:
     columns = ["condition", "arrivals_per_s", "answered_per_s", "mean_ms", "p95_ms", "at_once", "misses", "record"]
     columns += ["traffic", "hit_ratio"] if any(one.traffic for one in result.searched) else []
     has_orders = bool(result.header.order_share)
-    table.writerow([*columns, "phase", "duration_s", *["orders"] * has_orders])
+    yield [*columns, "phase", "duration_s", *["orders"] * has_orders]
     for search in result.searched:
         for trial in search.trials:
             figures = (trial.rate, trial.requests_rate, trial.mean_ms, trial.p95_ms, trial.at_once)
             row = [search.condition, *(round(value, 3) for value in figures), trial.misses, trial.folder]
             row += [search.traffic, round(trial.hit_ratio or 0, 3)] if search.traffic else []
-            table.writerow([*row, trial.phase, trial.duration_s or "", *[trial.orders] * has_orders])
-    return text.getvalue()
+            yield [*row, trial.phase, trial.duration_s or "", *[trial.orders] * has_orders]
 
 
 def render_page(result: CapacityResult) -> str:
@@ -209,11 +192,10 @@ def render_page(result: CapacityResult) -> str:
     for traffic in dict.fromkeys(row.traffic for row in conditions):  # their scales differ a hundredfold
         searches = [search for search in result.searched if search.traffic is traffic]
         rows, suffix = [row for row in conditions if row.traffic is traffic], f": {traffic}" if traffic else ""
-        pictures[f"Latency by rate{suffix}"] = draw_curves(searches, rows, result.header.objective.get("p95_ms"))
+        pictures[f"Latency by rate{suffix}"] = draw_curves(searches, rows, result.header)
         if len(rows) > 1:
             pictures[f"Capacity with a machine down{suffix}"] = draw_capacity(rows)
-    return render_template(
-        "capacity.html.j2",
+    return TEMPLATES.get_template("capacity.html.j2").render(
         title=f"{result.header.url}: {verdict}",
         header=result.header,
         verdict=verdict,
@@ -231,33 +213,24 @@ def render_page(result: CapacityResult) -> str:
     )
 
 
-def draw_curves(
-    searches: Sequence[CapacitySearch], rows: Sequence[ConditionRow], limit_ms: float | None = None
-) -> Markup:
+def draw_curves(searches: Sequence[CapacitySearch], rows: Sequence[ConditionRow], header: RecordHeader) -> Markup:
     """The p95 of each trial by its rate, with the objective's limit and each capacity."""
-    chart, (axes,) = figure(1)
+    series = []
     for search, row, colour in zip(searches, rows, (FIRST, SECOND, FAULT), strict=False):
-        for marker, missed in (("o", False), ("x", True)):
+        for label, style, missed in ((search.condition, "dots", False), ("", "crosses", True)):
             trials = [one for one in search.trials if one.phase is not Phase.WARM_UP and bool(one.misses) is missed]
-            p95s_ms = [one.slowest_p95_ms or one.p95_ms for one in trials]
-            label = "" if missed else search.condition
-            axes.plot([one.rate for one in trials], p95s_ms, marker, color=colour, markersize=5, label=label)
+            points = [(one.rate, one.slowest_p95_ms or one.p95_ms) for one in trials]
+            series.append(Series(label, colour, points, style))
         if row.holds:
-            axes.axvline(row.holds, color=colour, linestyle=":", linewidth=1.2)
-    if limit_ms:
-        axes.axhline(limit_ms, color=BAD, linestyle="--", linewidth=1, label="objective")
-    axes.set_xlabel("visitors per second (crosses: objective missed; dotted: capacity)")
-    axes.set_ylabel("p95 of the slowest request, ms")
-    logarithmic(axes)
-    legend(axes)
-    return svg(chart)
+            series.append(Series("", colour, [(row.holds, -math.inf), (row.holds, math.inf)], "dotted"))
+    x = Axis("visitors per second (crosses: objective missed; dotted: capacity)")
+    y = Axis("p95 of the slowest request, ms", is_logarithmic=True)
+    return draw_chart(x, y, series + mark_objective(header, "objective"))
 
 
 def draw_capacity(rows: Sequence[ConditionRow]) -> Markup:
     """The capacity under each condition."""
-    chart, (axes,) = figure(1)
-    names = [f"{row.condition} (at least)" if row.at_least else row.name for row in rows]
-    axes.barh(names, [row.holds for row in rows], color=FIRST, height=0.5)
-    axes.set_xlabel("visitors per second")
-    axes.invert_yaxis()
-    return svg(chart)
+    placed = {-float(number): row for number, row in enumerate(rows)}
+    names = {y: f"{row.condition} (at least)" if row.at_least else row.name for y, row in placed.items()}
+    bars = [[(0, y + 0.25), (row.holds, y + 0.25), (row.holds, y - 0.25), (0, y - 0.25)] for y, row in placed.items()]
+    return draw_chart(Axis("visitors per second"), Axis(names=names), [Series("", FIRST, bar, "bar") for bar in bars])

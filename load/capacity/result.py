@@ -9,9 +9,8 @@ from common.formats import Versioned
 from environments.roles import Role
 from load.capacity.search import HOLDS, Capacity, Phase, Trial
 from load.capacity.traffic import Traffic
-from load.results.files import write_whole
 from load.results.machine_load import MachineLoad
-from load.results.record import RecordError, RecordHeader
+from load.results.record import RecordError, RecordHeader, write_whole
 
 FILE = "capacity.json"
 NO_FAULT, WORKER_DOWN, DATA_NODE_DOWN = "all is well", "a worker is down", "a data node is down"  # conditions

@@ -224,8 +224,3 @@ class RateSearch:
             if not trial.misses and trial.mean_ms <= RECOVERED_FACTOR * self._usual_ms[rate] + RECOVERED_MS:
                 return
         self._usual_ms[rate] = trial.mean_ms  # it stays slower, and the next trials measure it as it is
-
-
-def search(measure: Callable[[float], str], first: float) -> Capacity:
-    """A `RateSearch` for a `measure` that only returns how a rate misses the objective, or an empty string."""
-    return RateSearch(lambda rate, phase: Trial(rate, measure(rate), phase)).run(first)

@@ -27,7 +27,7 @@ class Traffic(StrEnum):
             # With a new connection for each, one address would run out of ports at 500 requests per second.
             only_front_page = {"weights": {Visit.PAGE: 1.0}, "locustfile": None, "replay": None, "editor": None}
             return plan.model_copy(update={**only_front_page, "keep_connections": True})
-        return plan.model_copy(update={"past_cache": self is Traffic.WORDPRESS})
+        return plan.model_copy(update={"bypass_cache": self is Traffic.WORDPRESS})
 
     def scale_start(self, start: float) -> float:
         """The first rate of its search, if that of the owner's mix is `start`."""

@@ -6,8 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from common.core_speed import measure_core_speed
-from environments.model import Environment, Objective
-from environments.target import Target
+from environments.model import Objective
 from load.brake import explain_throttling
 from load.capacity.result import CapacitySearch, TrialRecord
 from load.capacity.search import (
@@ -27,6 +26,7 @@ from load.capacity.traffic import Traffic
 from load.results.machine_load import summarize_machine_load
 from load.results.objective import LoadSummary
 from load.results.record import read
+from load.subject import Subject
 
 # One invalid trial may be bad luck; this many in a row are not.
 INVALID_TRIALS_MAX = 3
@@ -57,16 +57,16 @@ class Trials:
     page cache, `traffic` is what the current search sends.
     """
 
-    environment: Target
+    subject: Subject
     objective: Objective
     folder: Path
     run_trial: Callable[[str, float, int, Path], LoadSummary]
     say: Callable[[str], None]
-    searched: list[CapacitySearch] = field(default_factory=list)
-    _count: int = 0
     schedule: Schedule = field(default_factory=Schedule)
     rate_max: float = RATE_MAX
     rate_min: float = RATE_MIN
+    searched: list[CapacitySearch] = field(default_factory=list, init=False)
+    _count: int = field(default=0, init=False)
     traffic: Traffic | None = field(default=None, init=False)
     phase: Phase | None = field(default=None, init=False)
     duration_s: float = field(default=0.0, init=False)
@@ -110,7 +110,7 @@ class Trials:
                     traffic=traffic,
                     undelivered_rate=limits[-1].rate if limits and not complete else None,
                     core_speed=statistics.median(speeds),
-                    replicas=self.environment.wordpress.replicas if isinstance(self.environment, Environment) else 0,
+                    replicas=self.subject.replicas,
                 )
                 # The bottleneck shows at the lowest rate that misses; far above it, other machines are busy, too.
                 at_limit = [one for one in trials if one.outcome == search.capacity.first_miss] or trials
@@ -151,7 +151,7 @@ class Trials:
             duration_s=self.duration_s,
             slowest_p95_ms=slowest_p95_ms,
             p95_share=slowest_p95_ms / self.objective.p95_ms,
-            machines=summarize_machine_load(select_steady_samples(lines, summary.arrivals_s), self.environment),
+            machines=summarize_machine_load(select_steady_samples(lines, summary.arrivals_s), self.subject.environment),
         )
 
     def _run_valid_trial(self, condition: str, rate: float, *, retry_generator: bool) -> tuple[str, LoadSummary]:

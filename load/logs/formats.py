@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Any
 
 EXPECTED = (
-    "expected the common or combined log format, or the JSON of Cloudflare, Traefik or Caddy; for example\n"
+    "expected the common or combined log format, or the JSON of Cloudflare, Traefik or Caddy, in UTF-8; for example\n"
     '  192.0.2.1 - - [24/Dec/2026:18:30:00 +0100] "GET /about/ HTTP/1.1" 200 5120'
 )
 CLIENT_LEFT = "499"  # nginx, Traefik and Cloudflare log this status; Caddy logs 0

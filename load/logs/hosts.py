@@ -26,11 +26,11 @@ def normalize_host(host: str) -> str:
 
 
 class TrafficByHost:
-    """`own` are the site's names by its environment. `chosen` are those that the user has given in their place."""
+    """`declared` are the site's names by its environment. `chosen` are the user's names in their place."""
 
-    def __init__(self, own: Iterable[str], chosen: Iterable[str]) -> None:
+    def __init__(self, declared: Iterable[str], chosen: Iterable[str]) -> None:
         self._chosen = frozenset(map(normalize_host, chosen))
-        self._names = self._chosen or frozenset(map(normalize_host, own))
+        self._names = self._chosen or frozenset(map(normalize_host, declared))
         self._site, self._unnamed, self._other = Traffic(), Traffic(), Traffic()
         self._pages: dict[str, int] = defaultdict(int)
         self._is_site_named = False
@@ -54,18 +54,18 @@ class TrafficByHost:
 
     def select(self) -> tuple[Traffic, list[str]]:
         """The site's traffic, and the hosts that it is from. Needs at least one page; raises LogUnreadable."""
-        own = sorted(host for host in self._names if self._pages.get(host))
+        found = sorted(host for host in self._names if self._pages.get(host))
         others = sorted(self._pages.keys() - self._names - {UNNAMED})
         if self._chosen:
-            if missing := sorted(self._chosen.difference(own)):
+            if missing := sorted(self._chosen.difference(found)):
                 raise self._ask(f"the log has no page of {escape_line(missing[0])}")
-            return self._site, own
+            return self._site, found
         if self._unnamed.pages:
-            if not own and self._other.pages <= STRAY_SHARE * self._unnamed.pages:
+            if not found and self._other.pages <= STRAY_SHARE * self._unnamed.pages:
                 return self._unnamed, []
         # Visitors may reach a site by a name that its environment lacks, so an address alone decides nothing.
-        elif own and not (self._other.pages and all(map(ADDRESS.fullmatch, own))):
-            return self._site, own
+        elif found and not (self._other.pages and all(map(ADDRESS.fullmatch, found))):
+            return self._site, found
         elif len(others) == 1 and not self._is_site_named:
             return self._other, others
         raise self._ask("haproof cannot tell which hosts of the log are this site")

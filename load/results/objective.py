@@ -1,11 +1,12 @@
 """The summary of a load test: whether it is valid, and whether it met the objective."""
 
 import math
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 
-import numpy as np
 from hdrh.histogram import HdrHistogram
 
 from environments.model import Objective
@@ -35,9 +36,10 @@ def compute_percentiles_ms(latencies: HdrHistogram, percentiles: Sequence[float]
     """
     if not latencies.get_total_count():
         return [0.0] * len(percentiles)
-    targets = [latencies.get_target_count_at_percentile(percentile) for percentile in percentiles]
-    indexes = np.searchsorted(np.cumsum(np.ctypeslib.as_array(latencies.counts)), targets)
-    values_us = [latencies.get_value_from_index(int(index)) for index in indexes]
+    first, last = map(latencies._counts_index_for, (latencies.get_min_value(), latencies.get_max_value()))
+    totals = list(accumulate(latencies.counts[first : last + 1]))
+    targets = map(latencies.get_target_count_at_percentile, percentiles)
+    values_us = [latencies.get_value_from_index(first + bisect_left(totals, target)) for target in targets]
     return [
         (latencies.get_highest_equivalent_value(value_us) if percentile else value_us) / 1000
         for percentile, value_us in zip(percentiles, values_us, strict=True)

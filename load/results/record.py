@@ -14,9 +14,10 @@ from typing import Annotated, Any, Literal
 from hdrh.histogram import HdrHistogram
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
+from common import atomic_file
+from common.errors import naming_path
 from common.formats import Versioned
 from environments.model import Visit
-from load.results.files import write_whole
 from load.results.names import NAMES_MAX, OTHER_REQUESTS, LimitedNames
 
 FILE = "record.jsonl"
@@ -316,6 +317,12 @@ def name_local_error(error: object) -> str:
     """The name of an error that this machine caused (such as EMFILE), or an empty string."""
     number = error.errno if isinstance(error, OSError) else None
     return errno.errorcode[number] if number is not None and number in LOCAL_ERRORS else ""
+
+
+def write_whole(file: Path, text: str) -> None:
+    """Only the owner can read the file. On a full disk, the file stays as it was, and the OSError names it."""
+    with naming_path(file):
+        atomic_file.write_bytes(file, text.encode(), 0o600)
 
 
 def write(file: Path, lines: Iterable[AnyLine]) -> None:

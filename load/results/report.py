@@ -4,22 +4,31 @@ import csv
 import io
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
 from hdrh.histogram import HdrHistogram
-from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from common.digests import FILES, list_digests
 from common.formats import FORMAT
 from environments.model import Objective
 from load.results import record
 from load.results.charts import Point, Timeline, draw_cpu_use, draw_latency_distribution, draw_latency_over_time
-from load.results.files import write_whole
 from load.results.objective import PERCENTILES, LoadSummary, compute_percentiles_ms, summarize_record
-from load.results.record import REFUSED_COMMENT, AnyLine, EventMark, RecordHeader, RequestTotals, Sample, Second, read
+from load.results.record import (
+    REFUSED_COMMENT,
+    AnyLine,
+    EventMark,
+    RecordHeader,
+    RequestTotals,
+    Sample,
+    Second,
+    read,
+    write_whole,
+)
+from load.results.rendering import TEMPLATES
 
 PAGE, DATA, TABLE = "report.html", "report.json", "seconds.csv"
 MET, MISSED = "objective met", "objective missed"
@@ -42,11 +51,25 @@ def write(folder: Path) -> LoadSummary:
     """Evaluate the record in a folder, and write page, JSON and CSV next to it; raises RecordError and OSError."""
     lines = read(folder)
     summary, timeline = summarize_record(lines), build_timeline(_select_lines(lines, Second))
-    write_whole(folder / TABLE, convert_to_csv(timeline))
+    write_table(folder / TABLE, _list_seconds(timeline))
     write_whole(folder / PAGE, render_page(lines, summary, timeline))
-    digests = {FILES: list_digests(folder / name for name in (record.FILE, TABLE, PAGE))}
-    write_whole(folder / DATA, json.dumps(convert_to_json(lines, summary) | digests, indent=2) + "\n")
+    write_data(folder, _header(lines), convert_to_json(lines, summary), (record.FILE, TABLE, PAGE))
     return summary
+
+
+def write_table(file: Path, rows: Iterable[Iterable[object]]) -> None:
+    """Write the rows as CSV; raises OSError."""
+    text = io.StringIO()
+    csv.writer(text).writerows(rows)
+    write_whole(file, text.getvalue())
+
+
+def write_data(folder: Path, header: RecordHeader, results: Mapping[str, Any], files: Sequence[str]) -> None:
+    """Write the options of a run, its `results` and the digests of its other `files` as JSON; raises OSError."""
+    options = header.model_dump(include={"environment", "url", "command", "locustfile", "access_log", "objective"})
+    digests = list_digests(folder / name for name in files)
+    data = {"format": FORMAT, **options, "began": header.began.isoformat(), **results, FILES: digests}
+    write_whole(folder / DATA, json.dumps(data, indent=2, allow_nan=False) + "\n")
 
 
 def build_timeline(seconds: Sequence[Second]) -> Timeline:
@@ -75,16 +98,9 @@ def _point(at_s: float, latencies: HdrHistogram, failed: int, width_s: int) -> P
 
 
 def convert_to_json(lines: Sequence[AnyLine], summary: LoadSummary) -> dict[str, Any]:
-    """The report as JSON."""
+    """The results for the JSON file."""
     header = _header(lines)
     return {
-        "format": FORMAT,
-        "environment": header.environment,
-        "url": header.url,
-        "command": header.command,
-        "locustfile": header.locustfile and header.locustfile.model_dump(),
-        "access_log": header.access_log,
-        "began": header.began.isoformat(),
         "summary": {
             **asdict(summary),
             "rate": summary.rate,
@@ -94,7 +110,6 @@ def convert_to_json(lines: Sequence[AnyLine], summary: LoadSummary) -> dict[str,
             "orders_per_hour": summary.orders_per_hour,
             "void": summary.invalid_reason,
         },
-        "objective": dict(header.objective),
         "verdict": describe_result(header, summary),
         "warnings": list_warnings(header, summary),
         "requests": [asdict(row) for row in summarize_requests(lines)],
@@ -127,17 +142,14 @@ def describe_orders(summary: LoadSummary) -> str:
     return f"orders that the shop confirmed: {summary.orders} in {summary.arrivals_s:g} s, which is {hourly:,} an hour"
 
 
-def describe_unfinished(summary: LoadSummary) -> str:
-    """A warning that the site got fewer requests than the visits consist of."""
-    return (
-        f"{summary.unfinished} of {summary.visitors} visits were cut short by the end of the run: "
-        "use a longer --duration, or shorter pauses"
-    )
-
-
 def list_warnings(header: RecordHeader, summary: LoadSummary) -> list[str]:
     """How the site got less load than its visits consist of, a sentence each."""
-    warnings = [*header.notes, *([describe_unfinished(summary)] if summary.unfinished else [])]
+    warnings = [*header.notes]
+    if summary.unfinished:
+        warnings.append(
+            f"{summary.unfinished} of {summary.visitors} visits were cut short by the end of the run: "
+            "use a longer --duration, or shorter pauses"
+        )
     if refused := summary.kinds.get(REFUSED_COMMENT):
         sent = refused.requests + (summary.kinds["comment"].requests if "comment" in summary.kinds else 0)
         warnings.append(
@@ -147,16 +159,11 @@ def list_warnings(header: RecordHeader, summary: LoadSummary) -> list[str]:
     return warnings
 
 
-def convert_to_csv(timeline: Timeline) -> str:
-    """The timeline as CSV, one line per second."""
-    text = io.StringIO()
-    table = csv.writer(text)
-    counts = ["visitors", "requests", "failed", "undelivered", "late"]
-    table.writerow(["at_s", *counts, *(f"p{p:g}_ms" for p in PERCENTILES)])
+def _list_seconds(timeline: Timeline) -> Iterator[list[object]]:
+    yield ["at_s", "visitors", "requests", "failed", "undelivered", "late", *(f"p{p:g}_ms" for p in PERCENTILES)]
     for second, point in timeline.seconds:
-        row = [second.visitors, int(point.requests), second.failed, second.undelivered, second.late]
-        table.writerow([second.at_s, *row, *(point.percentiles_ms or [""] * len(PERCENTILES))])
-    return text.getvalue()
+        counts = [second.visitors, int(point.requests), second.failed, second.undelivered, second.late]
+        yield [second.at_s, *counts, *(point.percentiles_ms or [""] * len(PERCENTILES))]
 
 
 def summarize_requests(lines: Sequence[AnyLine]) -> list[RequestRow]:
@@ -180,8 +187,8 @@ def render_page(lines: Sequence[AnyLine], summary: LoadSummary, timeline: Timeli
     }
     if samples := _select_lines(lines, Sample):
         pictures["CPU use"] = draw_cpu_use(samples)
-    return render_template(
-        "report.html.j2",
+    return TEMPLATES.get_template("report.html.j2").render(
+        percentiles=PERCENTILES,
         title=f"{header.url}: {describe_result(header, summary)}",
         header=header,
         met=MET,
@@ -192,12 +199,6 @@ def render_page(lines: Sequence[AnyLine], summary: LoadSummary, timeline: Timeli
         rows=summarize_requests(lines),
         marks=_select_lines(lines, EventMark),
     )
-
-
-def render_template(template: str, **values: Any) -> str:
-    """Render one of the pages in `templates/`."""
-    templates = Environment(loader=PackageLoader("load"), autoescape=True, undefined=StrictUndefined, trim_blocks=True)
-    return templates.get_template(template).render(percentiles=PERCENTILES, **values)
 
 
 def _header(lines: Sequence[AnyLine]) -> RecordHeader:

@@ -3,7 +3,6 @@
 Of an existing site, it reads the CPU use of the nodes from Kubernetes' metrics API.
 """
 
-import re
 import shlex
 import subprocess
 import threading
@@ -12,12 +11,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 
+import durationpy
 from kubernetes.utils import parse_quantity
 
 from clients.kubeconfig import ClusterReader, ClusterUnreadable
+from common.scripts import read_script
 from environments.model import Machine
 from environments.roles import ROLES
-from existing.cluster.session import MALFORMED, AnySession, SiteSession
+from existing.cluster.session import MALFORMED, SiteSession
 from load.results.record import Sample
 from provisioning.session import Session
 
@@ -25,16 +26,6 @@ INTERVAL_S = 2
 NODES, NODE_METRICS = "/api/v1/nodes", "/apis/metrics.k8s.io/v1beta1/nodes"
 METRICS_INTERVAL_S = 5
 METRICS_AGE_S = 15 + METRICS_INTERVAL_S  # of a figure that is new to haproof; kubelets renew theirs within 15 s
-GO_DURATION = re.compile(r"(?:(\d+)m)?([\d.]+)s")
-# Prints processor time in microseconds (also in a container), the number of processors, and the threads that run or
-# wait for a processor or a disk (ps(1), states R and D). Then the quota and the period of a container's CPU limit.
-SCRIPT = (
-    "limit=$(cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/cpu/cpu.cfs_quota_us /sys/fs/cgroup/cpu/cpu.cfs_period_us "
-    "2> /dev/null); "
-    "while sleep {interval}; do "
-    "echo $(sed -n 's/^usage_usec //p' /sys/fs/cgroup/cpu.stat /sys/fs/cgroup/unified/cpu.stat 2> /dev/null) $(nproc) "
-    "$(ps -L -C {programs} -o state= | grep -c '[RD]') $limit; done"
-)
 
 
 @dataclass
@@ -51,6 +42,11 @@ class Sampler:
             if sample.at_s >= second_0_s
         ]
 
+    def _add(self, machine: str, cpu: float, processors: float, window_s: float, busy: dict[str, float]) -> None:
+        at_s = time.monotonic()
+        sample = Sample(at_s=at_s, machine=machine, cpu=cpu, busy=busy, processors=processors, window_s=window_s)
+        self.samples.append(sample)
+
     def read_samples(self, machine: Machine, process: "subprocess.Popen[str]") -> None:
         """Collect a machine's samples until its connection ends."""
         assert process.stdout is not None
@@ -62,18 +58,9 @@ class Sampler:
                 is_limited = len(words) == 5 and all(word.isdigit() for word in words[3:])  # else “max” or -1
                 processors = min(count, int(words[3]) / int(words[4])) if is_limited else count
                 if previous is not None:
-                    cpu = (used_us - previous[1]) / 1e6 / (now_s - previous[0]) / processors
-                    service = ROLES[machine.role].threads
-                    at_work = {service: float(busy)} if service else {}
-                    sample = Sample(
-                        at_s=now_s,
-                        machine=machine.name,
-                        cpu=cpu,
-                        busy=at_work,
-                        processors=processors,
-                        window_s=now_s - previous[0],
-                    )
-                    self.samples.append(sample)
+                    window_s, service = now_s - previous[0], ROLES[machine.role].threads
+                    cpu = (used_us - previous[1]) / 1e6 / window_s / processors
+                    self._add(machine.name, cpu, processors, window_s, {service: float(busy)} if service else {})
                 previous = now_s, used_us
 
     def read_metrics(self, reader: ClusterReader, ended: threading.Event) -> None:
@@ -88,33 +75,19 @@ class Sampler:
                     for node in reader.read(NODES)["items"]
                 }
                 for item in metrics:
-                    name, window = item["metadata"]["name"], GO_DURATION.fullmatch(item["window"])
-                    if window and processors.get(name) and (name, item["timestamp"]) not in seen:
+                    name = item["metadata"]["name"]
+                    if processors.get(name) and (name, item["timestamp"]) not in seen:
                         seen.add((name, item["timestamp"]))
                         cpu = float(parse_quantity(item["usage"]["cpu"])) / processors[name]
-                        window_s = 60 * int(window[1] or 0) + float(window[2]) + METRICS_AGE_S
-                        self.samples.append(
-                            Sample(
-                                at_s=time.monotonic(),
-                                machine=name,
-                                cpu=cpu,
-                                processors=processors[name],
-                                window_s=window_s,
-                            )
-                        )
+                        window_s = durationpy.from_str(item["window"]).total_seconds() + METRICS_AGE_S
+                        self._add(name, cpu, processors[name], window_s, {})
             if ended.wait(METRICS_INTERVAL_S):
                 return
 
 
 @contextmanager
-def sample_machines(session: AnySession) -> Iterator[Sampler]:
-    """Sample while the block runs. Machines that cannot be reached have no samples."""
-    with _sample_nodes(session) if isinstance(session, SiteSession) else _sample_by_ssh(session) as sampler:
-        yield sampler
-
-
-@contextmanager
-def _sample_nodes(session: SiteSession) -> Iterator[Sampler]:
+def sample_nodes(session: SiteSession) -> Iterator[Sampler]:
+    """Sample the nodes of an existing site while the block runs."""
     sampler, ended = Sampler(), threading.Event()
     if not session.mismatch:  # the nodes of another cluster say nothing about the site
         reader = replace(session, repeats_reads=False).reader  # a late sample would be that of another moment
@@ -126,12 +99,13 @@ def _sample_nodes(session: SiteSession) -> Iterator[Sampler]:
 
 
 @contextmanager
-def _sample_by_ssh(session: Session) -> Iterator[Sampler]:
+def sample_by_ssh(session: Session) -> Iterator[Sampler]:
+    """Sample the machines of a built target while the block runs."""
     sampler = Sampler()
     connections, listeners = [], []
     for machine in session.environment.machines:
         # ps(1) needs a name: no process is called “none”.
-        script = SCRIPT.format(interval=INTERVAL_S, programs=ROLES[machine.role].programs or "none")
+        script = read_script(__file__, "samples.sh", INTERVAL_S, ROLES[machine.role].programs or "none")
         address = str(session.environment.address(machine))
         command = ["ssh", *session.shell.options(), address, f"sh -c {shlex.quote(script)}"]
         process = subprocess.Popen(

@@ -71,7 +71,7 @@ def cache_heads(build: Callable[..., str], heads: RequestHeads) -> Callable[...,
 
 @lru_cache(maxsize=8)
 def create_library_client(
-    site: str, timeout_s: float, tls_context: ssl.SSLContext, user_agent: str, past_cache: bool = False
+    site: str, timeout_s: float, tls_context: ssl.SSLContext, user_agent: str, bypass_cache: bool = False
 ) -> HTTPClient:
     """The library's client, which opens the connections and writes the request heads for all visitors.
 
@@ -83,7 +83,7 @@ def create_library_client(
     client = HTTPClient(
         parts.hostname,
         parts.port,
-        headers={**ENCODINGS, "User-Agent": user_agent, **(BYPASS_HEADERS if past_cache else {})},
+        headers={**ENCODINGS, "User-Agent": user_agent, **(BYPASS_HEADERS if bypass_cache else {})},
         connection_timeout=timeout_s,
         network_timeout=timeout_s,
         ssl=secured,
@@ -104,17 +104,17 @@ class Client:
         heads: RequestHeads,
         user_agent: str,
         *,
-        past_cache: bool = False,
+        bypass_cache: bool = False,
         on_stored: Callable[[], object] | None = None,
     ) -> None:
         """`site` is a URL's scheme, host and port; `timeout_s` limits connecting and each wait for data.
 
-        `heads` is a cache that all clients of the site share. With `past_cache`, requests without a header `Cookie`
+        `heads` is a cache that all clients of the site share. With `bypass_cache`, requests without a header `Cookie`
         get the cookie that passes a page cache by. `on_stored` is called for each response that it had stored.
         """
         self._site = site
-        library = create_library_client(site, timeout_s, tls_context, user_agent, past_cache)
-        self._past_cache, self._on_stored = past_cache, on_stored
+        library = create_library_client(site, timeout_s, tls_context, user_agent, bypass_cache)
+        self._bypass_cache, self._on_stored = bypass_cache, on_stored
         self._connect = library._connection_pool._create_socket
         self._build_head = cache_heads(library._build_request, heads)
         self._open: tuple[socket, ResponseReader] | None = None
@@ -175,7 +175,7 @@ class Client:
         result = Headers(headers)
         if "Cookie" not in result:
             jar.add_cookie_header(self._describe(method, path, result))
-            if self._past_cache and "Cookie" in result:
+            if self._bypass_cache and "Cookie" in result:
                 result["Cookie"] = f"{result['Cookie']}; {BYPASS_HEADERS['Cookie']}"
         return result
 

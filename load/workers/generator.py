@@ -203,7 +203,7 @@ class ClientPool:
             tls_context,
             heads,
             plan.user_agent,
-            past_cache=plan.past_cache,
+            bypass_cache=plan.bypass_cache,
             on_stored=on_stored,
         )
 
@@ -239,7 +239,7 @@ class Worker:
         self.page_check = PageCheck(plan.front_pages, checks_pages=plan.checks_pages)
         on_stored = self.counters.count_stored if plan.has_cache else None
         self._clients = ClientPool(plan, f"{self.url.scheme}://{self.url.netloc}", on_stored)
-        journeys = EditorJourneys(plan.editor, plan.mark) if plan.editor else None
+        journeys = EditorJourneys(plan.editor, plan.name_prefix) if plan.editor else None
         if journeys:
             with gevent.Timeout(plan.timeout_s, exception=False):
                 journeys.prepare(self.url.netloc)
@@ -424,7 +424,7 @@ class Coordinator:
         self._ready: list[object] = []  # one item for each worker that sent this message
         self._done: list[object] = []
         self._stop_reason = ""
-        self._brake = Brake(plan.patience_s)
+        self._brake = Brake(plan.stop_after_down_s)
         self._runner.register_message("connected", self._on_connected)
         self._on("counters", self._counters.add)
         self._on("ready", self._ready.append)
@@ -506,7 +506,6 @@ class Coordinator:
         self._runner.start(self._plan.workers, spawn_rate=self._plan.workers)
         gevent.sleep(max(0.0, start_at - time.time()))
         sys.stderr.write(f"{STARTED}\n")
-        sys.stderr.flush()
 
     def _wait_until_done(self) -> None:
         load_s = duration_s(self._plan.segments)
@@ -530,7 +529,6 @@ class Coordinator:
                 draining = round(elapsed_s) > round(load_s)
                 if draining:
                     sys.stderr.write(f"waiting up to {self._plan.last_visits_s:.0f} s for the last visits\n")
-                    sys.stderr.flush()
                 else:
                     self._print_progress(elapsed_s, load_s)
                     if hopeless := self._explain_hopeless(elapsed_s, load_s):
@@ -554,7 +552,6 @@ class Coordinator:
         p95_ms = overall.get_value_at_percentile(95) / 1000 if count else 0
         figures = f"{count} requests   p95 {p95_ms:.0f} ms   {self._counters.failed} failed"
         sys.stderr.write(f"{elapsed_s:5.0f} of {load_s:.0f} s   {figures}\n")
-        sys.stderr.flush()
 
 
 def raise_file_limit(needed: int) -> str:

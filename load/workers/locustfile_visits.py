@@ -272,7 +272,7 @@ class LocustfileVisits:
         if (origin := find_origin(url)) != self._origin:
             other = clean_text("{}://{}:{}".format(*origin))
             self._refuse(f"a request or a redirect leads to {other}, but load goes only to {self._site}")
-        if denial := self._plan.denial:
+        if denial := self._plan.why_not_permitted:
             if method.upper() not in READING:
                 self._refuse(f"{clean_text(method)} may write on the site, and was not sent: {denial}")
             # What a run has not used stays available, but only for as long as a request may hang.

@@ -47,9 +47,11 @@ from load.results.record import (
 )
 from load.results.samples import Sampler
 from load.run import insert_lines
+from load.subject import create_subject
 from load.workers.arrivals import Shape, build_segments, compute_arrivals, duration_s
 
 LAB = load_environment(find_environment("lab"))
+LAB_SUBJECT = create_subject(SimpleNamespace(environment=LAB))
 RATES = st.floats(0.5, 50)
 
 
@@ -302,7 +304,7 @@ def test_report_is_one_page_with_diagrams_and_has_the_same_data_as_json_and_csv(
     write_record(tmp_path, count_one_minute(failed=3), mark, *samples)
     summary = report.write(tmp_path)
     page = (tmp_path / report.PAGE).read_text()
-    assert page.count("<svg") == 3
+    assert page.count("<svg") == 4
     assert "rolling update" in page
     assert re.findall(r'(?:src|href)="(?!data:|#)', page) == []
     data = json.loads((tmp_path / report.DATA).read_text())
@@ -352,7 +354,7 @@ def test_capacity_search_revisits_an_accidental_miss(accident: int) -> None:
 def test_capacity_search_stops_when_all_rates_fail_or_all_pass(
     limit: float, highest_passing: float, lowest_failing: float
 ) -> None:
-    result = capacity.search(lambda rate: "" if rate <= limit else "p95", 4)
+    result = capacity.RateSearch(lambda rate, phase: capacity.Trial(rate, "p95" * (rate > limit), phase)).run(4)
     assert (result.highest_passing_rate, result.lowest_failing_rate) == (highest_passing, lowest_failing)
 
 

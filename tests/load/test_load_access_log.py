@@ -174,6 +174,8 @@ def test_compressed_log_is_read_whole_or_not_at_all(read, compress):
     assert read(data).peak.rate == 2
     with pytest.raises(LogUnreadable, match="log cannot be read"):
         read(data[:-20])
+    with pytest.raises(LogUnreadable, match="log cannot be read"):
+        read(data[:30] + bytes(byte ^ 0xFF for byte in data[30:60]) + data[60:])
 
 
 @pytest.mark.parametrize(
@@ -183,6 +185,7 @@ def test_compressed_log_is_read_whole_or_not_at_all(read, compress):
         (create_line().replace("25/Dec", "31/Feb"), "log, line 1: its date does not exist"),
         (create_line().replace('" 200', '" 200.123 471 404'), "log, line 1: expected the common"),
         (create_line(status=301), "none of its 1 requests is a visitor's page"),
+        (create_line().encode("utf-16"), "in UTF-8"),
         ("", "none of its 0 requests"),
     ],
 )

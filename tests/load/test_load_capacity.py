@@ -126,10 +126,10 @@ def search(session, monkeypatch, tmp_path_factory):  # noqa: F811
 
     def run_search(site, *options, **keys):
         @contextmanager
-        def keep_condition(_session, _env, condition, _seed):
-            site.workers -= condition == WORKER_DOWN
+        def keep_outage(_session, _env, outage, _seed):
+            site.workers -= outage == campaign.CONDITIONS[WORKER_DOWN]
             yield
-            site.workers += condition == WORKER_DOWN
+            site.workers += outage == campaign.CONDITIONS[WORKER_DOWN]
 
         changes = {
             "load": LAB.load.model_copy(update=keys),
@@ -137,8 +137,8 @@ def search(session, monkeypatch, tmp_path_factory):  # noqa: F811
         }
         session.environment = session.environment.model_copy(update=changes)
         monkeypatch.setattr(campaign, "run", site)
-        monkeypatch.setattr(campaign, "keep_condition", keep_condition)
-        monkeypatch.setattr(campaign, "sample_machines", lambda _: nullcontext(site.sampler))
+        monkeypatch.setattr(campaign, "keep_outage", keep_outage)
+        monkeypatch.setattr("load.subject.sample_by_ssh", lambda _: nullcontext(site.sampler))
         folder = tmp_path_factory.mktemp("search") / "run"
         short = ("--visits", "page", "--start", "8", "--duration", "10", "--hold", "60")
         result = run_command("capacity", "--chaos", "lab", *short, "--out", str(folder), *options)

@@ -30,7 +30,7 @@ from load.results.record import End, EventMark, LoadCounters, RecordError, Recor
 from load.results.samples import Sampler
 from load.run import LoadIncomplete, LoadNotStarted
 from tests.leaks import find_leaks, find_secrets
-from tests.load.test_load import HEADER, LAB, count_one_minute, write_record
+from tests.load.test_load import HEADER, LAB, LAB_SUBJECT, count_one_minute, write_record
 from tests.load.test_load_generator import site, url
 
 CAPACITY = 20.0  # visitors per second that the simulated site can serve
@@ -49,7 +49,7 @@ def session(monkeypatch: pytest.MonkeyPatch) -> Any:
     fake_session = create_session(wordpress=LAB.wordpress.model_copy(update={"vip": IPv4Address("127.0.0.1")}))
     monkeypatch.setattr(campaign, "open_session", lambda *_, **__: fake_session)
     monkeypatch.setattr(campaign, "create_editor", lambda *_: Editor(user="editor", password="word"))
-    monkeypatch.setattr(campaign, "sample_machines", lambda _: create_sampler())
+    monkeypatch.setattr("load.subject.sample_by_ssh", lambda _: create_sampler())
     monkeypatch.setattr(campaign, "delete_written_content", lambda _: None)
     return fake_session
 
@@ -462,7 +462,7 @@ def test_search_that_is_interrupted_in_its_first_trial_has_a_page(
 def test_report_of_a_degraded_trial_names_the_condition(
     session: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(campaign, "keep_condition", lambda *_: nullcontext())
+    monkeypatch.setattr(campaign, "keep_outage", lambda *_: nullcontext())
     monkeypatch.setattr(campaign, "run", FakeGenerator(lambda _: (count_one_minute(slow_s=3), End())))
     with site() as server:
         arguments = ["--start", "0.5", "--duration", "30", "--to", url(server), "--out", str(tmp_path / "run")]
@@ -487,12 +487,11 @@ def test_results_are_kept_if_the_target_stays_unhealthy_after_a_power_cut(
     session: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: Exception, message: str
 ) -> None:
     @contextmanager
-    def keep_condition(_session: Any, _env: str, condition: str, _seed: int) -> Iterator[None]:
+    def keep_outage(*_: Any) -> Iterator[None]:
         yield
-        if condition != disruptions.NO_FAULT:
-            raise error
+        raise error
 
-    monkeypatch.setattr(campaign, "keep_condition", keep_condition)
+    monkeypatch.setattr(campaign, "keep_outage", keep_outage)
     monkeypatch.setattr(campaign, "run", FakeGenerator(lambda _: (count_one_minute(slow_s=3), End())))
     monkeypatch.setattr(report, "write", lambda folder: summarize_record(read(folder)))
     with site() as server:
@@ -532,7 +531,7 @@ def test_machine_load_is_that_of_the_lowest_failing_rate(tmp_path: Path) -> None
         lines = write_record(folder, count_one_minute(slow_s=3 if rate > CAPACITY else 0.05), sample)
         return summarize_record(lines)
 
-    trials = Trials(LAB, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
+    trials = Trials(LAB_SUBJECT, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
     trials.search("all is well", 4)
     (search,) = trials.searched
     assert max(trial.rate for trial in search.trials) > search.capacity.lowest_failing_rate
@@ -543,7 +542,7 @@ def test_trial_stores_throughput_and_requests_in_progress(tmp_path: Path) -> Non
     def run_trial(condition: str, rate: float, number: int, folder: Path) -> Any:
         return summarize_record(write_record(folder, count_one_minute(failed=600)))
 
-    trials = Trials(LAB, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
+    trials = Trials(LAB_SUBJECT, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
     trials.search("all is well", 0.5)
     (search,) = trials.searched
     summary = summarize_record(read(tmp_path / "01"))
@@ -554,7 +553,7 @@ def test_search_stops_after_three_invalid_trials(tmp_path: Path) -> None:
     def run_trial(condition: str, rate: float, number: int, folder: Path) -> Any:
         return summarize_record(write_record(folder, count_one_minute(late=100)))
 
-    trials = Trials(LAB, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
+    trials = Trials(LAB_SUBJECT, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
     with pytest.raises(InvalidTrial, match="trial 01 is invalid: the generator could not send"):
         trials.search("all is well", 4)
     assert trials.searched == []
@@ -569,7 +568,7 @@ def test_invalid_trial_is_repeated(tmp_path: Path) -> None:
         return summarize_record(write_record(folder, count_one_minute(late=100 if number % 3 else 0, slow_s=slow_s)))
 
     messages: list[str] = []
-    trials = Trials(LAB, Objective(p95_ms=1000), tmp_path, run_trial, messages.append)
+    trials = Trials(LAB_SUBJECT, Objective(p95_ms=1000), tmp_path, run_trial, messages.append)
     trials.search("all is well", 4)
     (search,) = trials.searched
     assert search.whole
@@ -581,7 +580,7 @@ def test_incomplete_trial_is_not_repeated(tmp_path: Path) -> None:
     def run_trial(condition: str, rate: float, number: int, folder: Path) -> Any:
         return summarize_record(write_record(folder, count_one_minute(), end=End(incomplete="a worker is gone")))
 
-    trials = Trials(LAB, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
+    trials = Trials(LAB_SUBJECT, Objective(p95_ms=1000), tmp_path, run_trial, lambda _: None)
     with pytest.raises(InvalidTrial, match="trial 01 is invalid: the run is incomplete: a worker is gone"):
         trials.search("all is well", 4)
     assert not (tmp_path / "02").exists()
@@ -593,7 +592,7 @@ def test_capacity_is_at_least_the_last_rate_where_the_generator_is_the_limit(
     def create_record(plan: Plan) -> tuple[Any, End]:
         return count_one_minute(late=100 if plan.segments[0].first_rate > 4 else 0), End()
 
-    monkeypatch.setattr(campaign, "keep_condition", lambda *_: nullcontext())
+    monkeypatch.setattr(campaign, "keep_outage", lambda *_: nullcontext())
     monkeypatch.setattr(campaign, "run", FakeGenerator(create_record))
     monkeypatch.setattr(report, "write", lambda folder: summarize_record(read(folder)))
     with site() as server:

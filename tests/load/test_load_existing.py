@@ -63,7 +63,7 @@ def test_site_with_its_own_ca_is_trusted(site):
     ],
 )
 def test_heavy_or_writing_load_is_refused(site, monkeypatch, keys, arguments, message):
-    monkeypatch.setattr(campaign, "_inspect_site", lambda *_: pytest.fail("the load has started"))
+    monkeypatch.setattr(campaign.Campaign, "_inspect_site", lambda *_: pytest.fail("the load has started"))
     result = run_command(*arguments.split(), "--env", site.write_file(keys))
     assert (result.exit_code, message in result.output) == (2, True), result.output
 
@@ -136,7 +136,7 @@ def test_run_without_a_visitor_does_not_start(site):
 
 def test_record_that_cannot_be_saved_exits_with_3(site, monkeypatch):
     def run_with_an_obstacle(plan, header, folder, say, listen_at, _):
-        run(plan, header, folder, say, listen_at, lambda: (folder / ".record.jsonl").symlink_to("no/folder"))
+        run(plan, header, folder, say, listen_at, lambda: (folder / ".record.jsonl.new").symlink_to("no/folder"))
 
     monkeypatch.setattr(campaign, "run", run_with_an_obstacle)
     result = run_command("run", "--env", site.write_file(), "--duration", "1", "--visits", "page", "--out", "run")

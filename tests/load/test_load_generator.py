@@ -26,8 +26,9 @@ from load.results import report
 from load.results.objective import LoadSummary, summarize_record
 from load.results.record import LINE, RecordHeader, read
 from load.run import CoordinatorAddress, LoadIncomplete, LoadNotStarted, check_site, find_free_port, resolve_target, run
+from load.subject import create_subject
 from load.workers.arrivals import Shape, build_segments
-from tests.load.test_load import HEADER, LAB, create_plan
+from tests.load.test_load import HEADER, LAB, LAB_SUBJECT, create_plan
 from tests.support.live_site import private_network
 from tests.support.processes import list_children
 from tests.support.served import run_server
@@ -542,9 +543,9 @@ def test_interrupted_run_keeps_an_incomplete_record(tmp_path: Path) -> None:
 
 def test_no_load_is_sent_to_a_site_that_does_not_work() -> None:
     with pytest.raises(LoadNotStarted, match="does not respond"):
-        check_site(LAB, create_plan("http://127.0.0.1:9/"))
+        check_site(LAB_SUBJECT, create_plan("http://127.0.0.1:9/"))
     with site() as server, pytest.raises(LoadNotStarted, match="returns 503 instead of 200 before any load"):
-        check_site(LAB, create_plan(url(server, "/broken")))
+        check_site(LAB_SUBJECT, create_plan(url(server, "/broken")))
     with pytest.raises(LoadNotStarted, match="expected vip, public, or a URL"):
         resolve_target(SimpleNamespace(environment=LAB), "elsewhere")  # type: ignore[arg-type]
 
@@ -554,10 +555,10 @@ def test_no_load_is_sent_to_a_url_that_redirects_or_has_no_content() -> None:
         with pytest.raises(
             LoadNotStarted, match=f"returns 301 and redirects to {url(server, '/wp/')}, .* use that URL as --to"
         ):
-            check_site(LAB, create_plan(url(server, "/moved")))
+            check_site(LAB_SUBJECT, create_plan(url(server, "/moved")))
         with pytest.raises(LoadNotStarted, match="returns 204 instead of 200 before any load is sent"):
-            check_site(LAB, create_plan(url(server, "/empty")))
-        check_site(LAB, create_plan(url(server)))
+            check_site(LAB_SUBJECT, create_plan(url(server, "/empty")))
+        check_site(LAB_SUBJECT, create_plan(url(server)))
 
 
 def test_public_host_may_have_a_private_ca_and_no_fixed_address(tmp_path: Path) -> None:
@@ -571,7 +572,7 @@ def test_public_host_may_have_a_private_ca_and_no_fixed_address(tmp_path: Path) 
     target = resolve_target(session, "public")  # type: ignore[arg-type]
     with site() as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
-        check_site(environment, create_plan(f"https://localhost:{server.server_address[1]}/", ca=target.ca))
+        check_site(create_subject(session), create_plan(f"https://localhost:{server.server_address[1]}/", ca=target.ca))
 
 
 def test_only_the_generator_imports_locust() -> None:

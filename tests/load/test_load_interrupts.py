@@ -10,7 +10,7 @@ from load import disruptions, leftovers, run
 from load.plan import Plan
 from load.workers.arrivals import Shape, build_segments
 from tests.common.test_interrupts import discard_interrupt, replace_interrupt
-from tests.load.test_load import LAB
+from tests.load.test_load import LAB, LAB_SUBJECT
 from tests.load.test_load_disruptions import without_marks  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.usefixtures("_default_handler")
@@ -27,7 +27,7 @@ def test_interrupt_of_a_request_before_the_load_is_raised(prepare, library, monk
     monkeypatch.setattr(requests.Session, "get", get)
     plan = Plan(url="http://127.0.0.1:9/", segments=build_segments(Shape.CONSTANT, 1, 1), weights={Visit.READ: 1})
     with pytest.raises(KeyboardInterrupt):
-        prepare(LAB, plan)
+        prepare(LAB_SUBJECT, plan)
 
 
 @with_libraries

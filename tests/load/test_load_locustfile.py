@@ -22,7 +22,8 @@ from load.results import report
 from load.results.names import NAMES_MAX, OTHER_REQUESTS
 from load.results.objective import summarize_record
 from load.results.record import End, LoadCounters, read, write
-from load.run import LoadNotStarted, LoadTarget, run
+from load.run import LoadNotStarted, run
+from load.subject import LoadTarget
 from load.workers.arrivals import Shape, build_segments
 from tests.load.test_load import HEADER, create_plan
 from tests.load.test_load_command import run_command, session, simulate_site  # noqa: F401
@@ -365,9 +366,9 @@ def test_no_request_goes_to_another_address(client, line, message, shop, other):
 def test_only_a_permitted_run_on_the_own_site_may_write_or_gets_the_token(session, monkeypatch):  # noqa: F811
     def plan(address, chaos):
         monkeypatch.setattr(campaign, "resolve_target", lambda *_: LoadTarget(address, {}, "", {"Token": "t"}))
-        options = campaign.RunOptions("", "lab", address, chaos, 1, "", None, locustfile=write_task("pass"))
-        planned = options.plan(session, build_segments(Shape.CONSTANT, 1, 1), None)
-        return bool(planned.denial), planned.headers
+        planner = campaign.Planner("lab", address, chaos, 1, "", locustfile=write_task("pass"))
+        planned = planner.plan(build_segments(Shape.CONSTANT, 1, 1), None)
+        return bool(planned.why_not_permitted), planned.headers
 
     assert plan("http://127.0.0.1/", "lab") == (False, {"Token": "t"})
     assert plan("http://127.0.0.1/", "") == plan("http://127.0.0.2/", "lab") == (True, {})

@@ -10,7 +10,7 @@ from load.run import LoadNotStarted
 
 OLD_STYLE = b"from locust import *\nclass Pages(TaskSet): pass\nclass Reader(HttpUser): task_set = Pages"
 CASES = {
-    **{name: ("import locust".encode(name), "save it as UTF-8") for name in ("utf-16", "utf-16-be", "utf-32")},
+    **{name: ("import locust".encode(name), "its modules as UTF-8") for name in ("utf-16", "utf-16-be", "utf-32")},
     "task_set": (OLD_STYLE, "tasks = [Pages]"),
     "module": (b"import nothing", f"install it for haproof's Python, {sys.executable}"),
 }

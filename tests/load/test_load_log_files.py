@@ -39,7 +39,7 @@ def test_splitting_compressing_and_reordering_never_change_the_peak(tmp_path, se
     hosts, paths = ("example.org", "other.example"), ("/", "/about/", "/launch/?ref=news", "/a.css")
     requests = [(rng.choice(hosts), rng.choice(paths), MIDNIGHT_S + offset_s) for offset_s in sorted(offsets_s)]
     lines = [format_line(*request) + rng.choice(("", "", "[php:warn] PHP Warning: a\n")) for request in requests]
-    whole = read_access_log(*write_files(tmp_path, {"whole": "".join(lines)}), own_hosts=hosts[:1])
+    whole = read_access_log(*write_files(tmp_path, {"whole": "".join(lines)}), site_hosts=hosts[:1])
     slots = Counter(at_s // 5 for host, path, at_s in requests if host == hosts[0] and path != "/a.css")
     assert whole.peak.pages == max(sum(slots[first + step] for step in range(60)) for first in slots)
 
@@ -51,7 +51,12 @@ def test_splitting_compressing_and_reordering_never_change_the_peak(tmp_path, se
     compressors = (bytes, bytes.rstrip, gzip.compress, bz2.compress, lambda data: lzma.compress(data, preset=0))
     files = write_files(tmp_path, {f"log.{n}": rng.choice(compressors)(part) for n, part in enumerate(parts)})
     rng.shuffle(files)
-    assert read_access_log(*files, own_hosts=hosts[:1]).peak == whole.peak
+    assert read_access_log(*files, site_hosts=hosts[:1]).peak == whole.peak
+
+
+def test_name_does_not_say_how_a_file_is_compressed(tmp_path):
+    contents = {"a.gz": create_steady_log(1), "b.xz": gzip.compress(create_steady_log(2).encode())}
+    assert read_access_log(*write_files(tmp_path, contents)).peak.rate == 3
 
 
 def test_file_that_is_given_twice_counts_once(tmp_path):
@@ -90,6 +95,7 @@ def test_file_without_requests_adds_nothing(tmp_path, content):
         "time;page\n",
         "0|GET /|200\n",
         b"PK\3\4",
+        create_line().encode("utf-16"),
         gzip.compress(b"a" * 99, mtime=0)[:-9],
     ],
 )

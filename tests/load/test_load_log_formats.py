@@ -9,7 +9,7 @@ import pytest
 from load.logs.files import LogUnreadable
 from tests.load.test_load_access_log import MIDNIGHT_S, create_line, create_steady_log, read  # noqa: F401 - a fixture
 
-SAMPLES, OWN = Path(__file__).with_name("samples"), {"own_hosts": ["example.org"]}
+SAMPLES, OWN = Path(__file__).with_name("samples"), {"site_hosts": ["example.org"]}
 # The fields of Logpush's data set http_requests.
 CLOUDFLARE = {
     "ClientRequestHost": "example.org",
@@ -116,7 +116,7 @@ def test_client_is_no_host(read, start):
     ("rates", "options", "rate"),
     [
         ({"old.example": 2}, OWN, 2),
-        ({"example.org": 1, "example.net": 2, "a.example": 4}, {"own_hosts": ["example.org", "example.net"]}, 3),
+        ({"example.org": 1, "example.net": 2, "a.example": 4}, {"site_hosts": ["example.org", "example.net"]}, 3),
         ({"example.org": 1, "example.net": 2, "a.example": 4}, OWN | {"chosen_hosts": ["example.net", "a.example"]}, 6),
         ({"example.org": 1, "": 2}, OWN | {"chosen_hosts": ["-"]}, 2),
     ],
@@ -131,7 +131,7 @@ def test_hosts_that_need_no_guess(read, rates, options, rate):
         ({"a.example": 1, "b.example": 2}, OWN),
         ({"example.org": 1, "": 2}, OWN),
         ({"a.example": 1, "": 2}, OWN),
-        ({"192.0.2.9:80": 1, "a.example": 2}, {"own_hosts": ["192.0.2.9"]}),
+        ({"192.0.2.9:80": 1, "a.example": 2}, {"site_hosts": ["192.0.2.9"]}),
         ({"a.example": 1, "b.example": 2}, {"chosen_hosts": ["a.example", "typo.example"]}),
     ],
 )

@@ -17,8 +17,7 @@ from chaos.record.shoppers import WARM_UP_ORDERS
 from common.errors import ActionFailed
 from common.page_cache import BYPASS_COOKIE_NAME
 from environments.model import Visit
-from haproof.commands import load as command
-from load import campaign
+from load import campaign, outcome
 from load.capacity import report as capacity_report
 from load.capacity.answers import CAUSE, LIMIT, ORDERS, PEAK, REMEDY
 from load.capacity.result import CapacityResult
@@ -136,7 +135,7 @@ def test_run_orders_as_a_browser_does_and_removes_its_orders_and_those_of_a_kill
 def test_only_confirmed_orders_count_also_by_the_classic_form_and_past_a_cache(shop, tmp_path):
     shop.checkout = FORM
     shop.refusals = [(200, '{"result": "failure", "messages": "<li>No stock</li>"}'), (200, "Fatal error"), (500, "")]
-    summary = send_orders(shop, tmp_path, 5, past_cache=True)
+    summary = send_orders(shop, tmp_path, 5, bypass_cache=True)
     assert summary.errors == {"refused: No stock": 1, "a response that is not from WooCommerce": 1, "HTTP 500": 1}
     assert (summary.orders, len(shop.orders), summary.kinds["confirmation"].requests) == (2, 2, 2)
     seconds = [line for line in record.read(tmp_path / "run") if isinstance(line, record.Second)]
@@ -284,5 +283,5 @@ def test_answers_fit_a_terminal(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     for stream in ("stdout", "stderr"):
         monkeypatch.setattr(sys, stream, SimpleNamespace(isatty=lambda: True))
-    text = command._fit_terminal("Why?\n  " + "orders " * 12)
+    text = outcome._fit_terminal("Why?\n  " + "orders " * 12)
     assert text.splitlines() == ["Why?", "  " + " ".join(["orders"] * 11), "  orders"]

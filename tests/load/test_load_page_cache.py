@@ -14,7 +14,7 @@ from load.results.objective import summarize_record
 from load.results.record import End, read
 from load.run import LoadNotStarted, check_site, run
 from tests.benchmarks.page_cache import WrongResponse, compare
-from tests.load.test_load import HEADER, LAB, count_one_minute, create_plan
+from tests.load.test_load import HEADER, LAB_SUBJECT, count_one_minute, create_plan
 from tests.load.test_load_command import FakeGenerator, run_command, session  # noqa: F401 - a fixture
 from tests.support.drill_records import load
 from tests.support.live_cache import run_cache, run_pages
@@ -45,11 +45,11 @@ def test_generator_counts_stored_responses(site, traffic, least, most, tmp_path)
 def test_stored_page_does_not_start_a_run_on_a_dead_site(site):
     pages, port = site
     plan = create_plan(f"http://127.0.0.1:{port}/")
-    check_site(LAB, plan)
+    check_site(LAB_SUBJECT, plan)
     pages.status = 500
-    check_site(LAB, plan)
+    check_site(LAB_SUBJECT, plan)
     with pytest.raises(LoadNotStarted, match="returns 500"):
-        check_site(LAB, plan.model_copy(update={"has_cache": True}))
+        check_site(LAB_SUBJECT, plan.model_copy(update={"has_cache": True}))
 
 
 def test_benchmark_counts_only_whole_pages_from_the_expected_source(site):
@@ -68,14 +68,14 @@ def search(session, monkeypatch, tmp_path):  # noqa: F811
     session.environment = session.environment.model_copy(update={"page_cache": load("cached").page_cache})
     monkeypatch.setattr(campaign, "check_site", lambda *_: None)
     monkeypatch.setattr(campaign, "list_pages", lambda *_: ())
-    monkeypatch.setattr(campaign, "keep_condition", lambda *_: nullcontext())
+    monkeypatch.setattr(campaign, "keep_outage", lambda *_: nullcontext())
     monkeypatch.setattr(report, "write", lambda folder: summarize_record(read(folder)))
 
     def run_search(shares, *options):
         def create_record(plan):
             rate, is_stored = plan.segments[0].first_rate, plan.weights == {Visit.PAGE: 1}
-            traffic = Traffic.STORED if is_stored else Traffic.WORDPRESS if plan.past_cache else Traffic.MIX
-            is_slow = not is_stored and rate > (5 if plan.past_cache else 10)
+            traffic = Traffic.STORED if is_stored else Traffic.WORDPRESS if plan.bypass_cache else Traffic.MIX
+            is_slow = not is_stored and rate > (5 if plan.bypass_cache else 10)
             counters = count_one_minute(slow_s=3 if is_slow else 0.05, late=100 if rate > 600 else 0)
             return counters, End(stored=round(shares[traffic] * counters.overall.get_total_count()))
 

@@ -270,7 +270,7 @@ def test_editors_who_arrive_during_a_slow_login_wait_for_it(blog, tmp_path, monk
     log_in = WordPressHandler._log_in
     monkeypatch.setattr(WordPressHandler, "_log_in", lambda *given: threading.Event().wait(0.5) or log_in(*given))
     url, segments = f"http://127.0.0.1:{blog.server_address[1]}/", build_segments(Shape.CONSTANT, 10, 1)
-    plan = create_plan(url, segments=segments, weights={Visit.PUBLISH: 1.0}, editor=EDITOR, mark=MARK)
+    plan = create_plan(url, segments=segments, weights={Visit.PUBLISH: 1.0}, editor=EDITOR, name_prefix=MARK)
     run(plan, HEADER, tmp_path / "run", lambda _: None)
     assert (blog.state.request_counts["POST /wp-login.php"], len(blog.state.posts)) == (1, 10)
 
@@ -302,7 +302,7 @@ def test_every_kind_of_visit_succeeds_in_the_generator(blog: Blog, tmp_path: Pat
     url = f"http://127.0.0.1:{blog.server_address[1]}/"
     segments = build_segments(Shape.CONSTANT, 10, 4)
     run(
-        create_plan(url, segments=segments, weights=weights, editor=EDITOR, mark=MARK),
+        create_plan(url, segments=segments, weights=weights, editor=EDITOR, name_prefix=MARK),
         HEADER,
         tmp_path / "run",
         lambda _: None,

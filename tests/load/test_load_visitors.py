@@ -163,7 +163,7 @@ def test_site_that_refuses_or_is_broken_before_the_run_gets_no_load(visit, reply
 
 def test_run_stops_and_fails_when_the_site_stays_down(tmp_path):
     with serve(lambda *_: (503, "down", {})) as site:
-        plan = create_plan(site.url, segments=build_segments(Shape.CONSTANT, 5, 60), patience_s=0.5)
+        plan = create_plan(site.url, segments=build_segments(Shape.CONSTANT, 5, 60), stop_after_down_s=0.5)
         run(plan, HEADER, tmp_path / "run", lambda _: None)
     summary = summarize_record(read(tmp_path / "run"))
     assert summary.visitors < 150
@@ -209,13 +209,13 @@ def test_brake_starts_to_count_again_when_the_site_is_back():
 def test_brake_waits_longer_if_the_run_may_be_the_reason(visit, monkeypatch, options, patience_s):
     plans = []
 
-    def note(_session, _command, plan, *_):
+    def note(_campaign, plan, *_):
         plans.append(plan)
         raise campaign.LoadNotStarted("this test sends nothing")
 
-    monkeypatch.setattr(campaign, "_run_and_report", note)
+    monkeypatch.setattr(campaign.Campaign, "_run_and_report", note)
     visit(lambda *_: create_page(), "--chaos", "lab", *options.split())
-    assert [plan.patience_s for plan in plans] == [patience_s]
+    assert [plan.stop_after_down_s for plan in plans] == [patience_s]
 
 
 def test_readers_whom_the_end_cuts_short_are_counted(tmp_path):

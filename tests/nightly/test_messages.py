@@ -8,7 +8,8 @@ from typer.testing import CliRunner
 from certificate.record import Notice
 from common.verdict import Finding, Verdict
 from haproof.commands.night import app
-from nightly.memory import NightError, find_file
+from nightly import NightError
+from nightly.memory import find_file
 
 FAILED, REPAIRED = "haproof lab: 1 failed", "haproof lab: 1 repaired"
 

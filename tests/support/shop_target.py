@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from chaos.record import ledger
 from load import campaign
 from load.results.samples import Sampler
+from load.subject import create_subject
 from tests.load.test_load import LAB
 
 
@@ -20,7 +21,9 @@ def aim_at_shop(monkeypatch, port: int, *, test_shop: bool = True, **load) -> Si
         locked=lambda _: nullcontext(),
     )
     monkeypatch.setattr(campaign, "open_session", lambda *_, **__: session)
-    monkeypatch.setattr(campaign, "_list_own_hosts", lambda _: ("127.0.0.1",))
-    monkeypatch.setattr(campaign, "sample_machines", lambda _: nullcontext(Sampler()))
+    subject = create_subject(session)
+    subject.hosts = ("127.0.0.1",)
+    monkeypatch.setattr(campaign, "create_subject", lambda _: subject)
+    monkeypatch.setattr("load.subject.sample_by_ssh", lambda _: nullcontext(Sampler()))
     monkeypatch.setattr(ledger, "_delete_marked", lambda *_: [])
     return session

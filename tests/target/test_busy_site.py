@@ -29,6 +29,7 @@ from load.results import record
 from load.results.report import DATA
 from load.run import create_header
 from load.run import run as send_load
+from load.subject import create_subject
 from load.workers.arrivals import Shape, build_segments
 from provisioning.actions.site import site_pods
 from provisioning.nas.jobs import AS_SITE_ARGV
@@ -75,13 +76,14 @@ def capacity(session, tmp_path_factory):
 @contextmanager
 def under_load(session, rate, duration_s, folder):
     """Starts the block after BEFORE_S of load, and yields a clock with the seconds of the load's record."""
-    options = campaign.RunOptions("make long SUITE=busy-site", DESIGN, "vip", session.environment.name, 1, VISITS, None)
-    plan = options.plan(session, build_segments(Shape.CONSTANT, rate, duration_s), 1)
-    plan = plan.model_copy(update={"patience_s": FAULT_PATIENCE_S, "past_cache": True})
+    planner = campaign.Campaign(DESIGN, "vip", session.environment.name, 1, VISITS)
+    planner.subject = create_subject(session)
+    plan = planner.plan(build_segments(Shape.CONSTANT, rate, duration_s), 1)
+    plan = plan.model_copy(update={"stop_after_down_s": FAULT_PATIENCE_S, "bypass_cache": True})
     started = threading.Event()
     with session.locked("a test of the lab"), ThreadPoolExecutor(1) as pool:
-        plan = campaign._inspect_site(session, options, plan)
-        header = create_header(session, plan, options.command)
+        plan = planner._inspect_site(plan)
+        header = create_header(session, plan, "make long SUITE=busy-site")
         load = pool.submit(send_load, plan, header, folder, print, on_start=started.set)
         poll("the load", lambda: started.is_set() or (load.done() and load.result()), timeout_s=120, interval_s=0.02)
         started_s = time.monotonic()
