@@ -1,11 +1,13 @@
-"""Whether a trial could go on as it ended. One can meet the objective as a whole while its queue grows."""
+"""The steady state of a trial: whether its queue grew although it met the objective, and its machines' load."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from hdrh.histogram import HdrHistogram
 
-from environments.model import Objective
+from environments.model import Machine, Objective
+from environments.target import Target
+from load.results.machine_load import MachineLoad
 from load.results.objective import compute_percentiles_ms, explain_miss
 from load.results.record import AnyLine, Sample, Second, histogram
 
@@ -48,3 +50,22 @@ def select_steady_samples(lines: Sequence[AnyLine], arrivals_s: float) -> list[S
     """The samples from the time of full load: after the first visits, and before the arrivals end."""
     samples = [line for line in lines if isinstance(line, Sample)]
     return [one for one in samples if RISING_SHARE * arrivals_s <= one.at_s - one.window_s and one.at_s <= arrivals_s]
+
+
+def summarize_machine_load(samples: Sequence[Sample], environment: Target) -> tuple[MachineLoad, ...]:
+    """CPU use of every sampled machine, the busiest first."""
+    by_machine: dict[str, list[Sample]] = {}
+    for sample in samples:
+        by_machine.setdefault(sample.machine, []).append(sample)
+    rows = [_average_load(one, by_machine[one.name]) for one in environment.machines if one.name in by_machine]
+    return tuple(sorted(rows, key=lambda row: -row.cpu))
+
+
+def _average_load(machine: Machine, samples: Sequence[Sample]) -> MachineLoad:
+    cpu = sum(sample.cpu for sample in samples) / len(samples)
+    load = MachineLoad(machine.name, str(machine.role), cpu, cores=samples[-1].processors or machine.cores)
+    counts = [(serves, count) for sample in samples for serves, count in sample.busy.items()]
+    if not counts:
+        return load
+    at_work = [count for _, count in counts]
+    return replace(load, serves=counts[0][0], at_work=sum(at_work) / len(at_work), at_work_max=max(at_work))

@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from environments.model import Visit
+from environments.sections.load import Visit
 from load.capacity.search import RATE_MAX
 from load.results.objective import LoadSummary
 

@@ -21,9 +21,8 @@ from load.capacity.search import (
     compute_stretch,
     format_rate,
 )
-from load.capacity.steadiness import explain_unsteady, select_steady_samples, split_in_thirds
+from load.capacity.steadiness import explain_unsteady, select_steady_samples, split_in_thirds, summarize_machine_load
 from load.capacity.traffic import Traffic
-from load.results.machine_load import summarize_machine_load
 from load.results.objective import LoadSummary
 from load.results.record import read
 from load.subject import Subject

@@ -1,11 +1,7 @@
 """CPU use of the machines during a trial, and which of them were saturated."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-
-from environments.model import Machine
-from environments.target import Target
-from load.results.record import Sample
+from dataclasses import dataclass
 
 SATURATED = 0.85  # share of all processors above which further work has to wait
 
@@ -25,25 +21,6 @@ class MachineLoad:
     at_work: float = 0.0
     at_work_max: float = 0.0
     cores: float = 0
-
-
-def summarize_machine_load(samples: Sequence[Sample], environment: Target) -> tuple[MachineLoad, ...]:
-    """CPU use of every sampled machine, the busiest first."""
-    by_machine: dict[str, list[Sample]] = {}
-    for sample in samples:
-        by_machine.setdefault(sample.machine, []).append(sample)
-    rows = [_average_load(one, by_machine[one.name]) for one in environment.machines if one.name in by_machine]
-    return tuple(sorted(rows, key=lambda row: -row.cpu))
-
-
-def _average_load(machine: Machine, samples: Sequence[Sample]) -> MachineLoad:
-    cpu = sum(sample.cpu for sample in samples) / len(samples)
-    load = MachineLoad(machine.name, str(machine.role), cpu, cores=samples[-1].processors or machine.cores)
-    counts = [(serves, count) for sample in samples for serves, count in sample.busy.items()]
-    if not counts:
-        return load
-    at_work = [count for _, count in counts]
-    return replace(load, serves=counts[0][0], at_work=sum(at_work) / len(at_work), at_work_max=max(at_work))
 
 
 def describe_bottleneck(loads: Sequence[MachineLoad]) -> str:

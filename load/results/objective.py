@@ -5,11 +5,11 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import accumulate
+from itertools import accumulate, compress
 
 from hdrh.histogram import HdrHistogram
 
-from environments.model import Objective
+from environments.sections.load import Objective
 from load.brake import explain_throttling
 from load.results.record import (
     INVALID_SHARE,
@@ -44,6 +44,13 @@ def compute_percentiles_ms(latencies: HdrHistogram, percentiles: Sequence[float]
         (latencies.get_highest_equivalent_value(value_us) if percentile else value_us) / 1000
         for percentile, value_us in zip(percentiles, values_us, strict=True)
     ]
+
+
+def _compute_mean_us(latencies: HdrHistogram) -> float:
+    """Same result as the library's `get_mean_value`, which needs a tenth of a second for the empty counts."""
+    counted = compress(enumerate(counts := latencies.counts[:]), counts)
+    total = sum(count * latencies._hdr_median_equiv_value(latencies.get_value_from_index(at)) for at, count in counted)
+    return float(total) / max(1, int(latencies.get_total_count()))
 
 
 @dataclass(frozen=True)
@@ -199,7 +206,7 @@ def summarize_record(lines: Sequence[AnyLine]) -> LoadSummary:
             kinds[VISIT] = KindSummary(max(visitors, count), failed, 0.0)
         else:
             kinds[request.name] = KindSummary(count, failed, *compute_percentiles_ms(latencies, [95.0]))
-            waited_us += count * latencies.get_mean_value()
+            waited_us += count * _compute_mean_us(latencies)
         errors.update(request.errors)
     count, failure = merged.get_total_count(), ends[-1].failure if ends else ""
     arrivals_s = min(planned_s, duration_s) if incomplete or failure else planned_s
@@ -215,7 +222,7 @@ def summarize_record(lines: Sequence[AnyLine]) -> LoadSummary:
         arrivals_s=arrivals_s,
         waited_s=waited_us / 1e6,
         percentiles_ms=dict(zip(PERCENTILES, compute_percentiles_ms(merged, PERCENTILES), strict=True)),
-        mean_ms=merged.get_mean_value() / 1000 if count else 0.0,
+        mean_ms=_compute_mean_us(merged) / 1000,
         max_ms=merged.get_max_value() / 1000 if count else 0.0,
         errors=dict(errors),
         lost=dict(ends[-1].lost) if ends else {},

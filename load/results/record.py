@@ -17,7 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 from common import atomic_file
 from common.errors import naming_path
 from common.formats import Versioned
-from environments.model import Visit
+from environments.sections.load import Visit
 from load.results.names import NAMES_MAX, OTHER_REQUESTS, LimitedNames
 
 FILE = "record.jsonl"
@@ -187,7 +187,7 @@ class LoadCounters:
         self._requests: dict[str, QuickHistogram] = defaultdict(histogram)
         self._errors: dict[str, Counter[str]] = defaultdict(Counter)
         self._counts: dict[str, Counter[int]] = defaultdict(Counter)
-        self._lost: Counter[str] = Counter()
+        self.lost: Counter[str] = Counter()  # visitors that were not sent, by reason
         self._names = LimitedNames(NAMES_MAX, OTHER_REQUESTS, VISIT)  # each worker may have met other ones
         self.unfinished = self.stored = 0
         self.failure = ""
@@ -218,7 +218,7 @@ class LoadCounters:
     def count_unsent(self, intended_s: float, why: str) -> None:
         """Count a visitor that the generator could not send, or not completely."""
         self._counts["undelivered"][int(intended_s)] += 1
-        self._lost[why] += 1
+        self.lost[why] += 1
 
     def count_late(self, intended_s: float) -> None:
         """Count a visitor that was sent too late."""
@@ -239,7 +239,7 @@ class LoadCounters:
             "requests": {name: latencies.encode() for name, latencies in self._requests.items()},
             "errors": {name: dict(counts) for name, counts in self._errors.items()},
             "counts": {name: dict(counts) for name, counts in self._counts.items()},
-            "lost": dict(self._lost),
+            "lost": dict(self.lost),
             "unfinished": self.unfinished,
             "stored": self.stored,
             "failure": self.failure,
@@ -257,7 +257,7 @@ class LoadCounters:
             self._errors[self._names.admit(name)].update(errors)
         for name, counts in counters["counts"].items():
             self._counts[name].update(counts)
-        self._lost.update(counters["lost"])
+        self.lost.update(counters["lost"])
         self.unfinished += counters["unfinished"]
         self.stored += counters["stored"]
         self.failure = self.failure or counters["failure"]
@@ -289,11 +289,6 @@ class LoadCounters:
     def failed(self) -> int:
         """The number of failed requests."""
         return sum(self._counts["failed"].values())
-
-    @property
-    def lost(self) -> Mapping[str, int]:
-        """Visitors that were not sent, by reason."""
-        return dict(self._lost)
 
     def lines(self) -> Iterator[Second | RequestTotals]:
         """The counters as lines of the record."""

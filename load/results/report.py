@@ -13,7 +13,7 @@ from hdrh.histogram import HdrHistogram
 
 from common.digests import FILES, list_digests
 from common.formats import FORMAT
-from environments.model import Objective
+from environments.sections.load import Objective
 from load.results import record
 from load.results.charts import Point, Timeline, draw_cpu_use, draw_latency_distribution, draw_latency_over_time
 from load.results.objective import PERCENTILES, LoadSummary, compute_percentiles_ms, summarize_record

@@ -4,12 +4,12 @@ Of an existing site, it reads the CPU use of the nodes from Kubernetes' metrics 
 """
 
 import shlex
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from subprocess import DEVNULL, PIPE, Popen
 
 import durationpy
 from kubernetes.utils import parse_quantity
@@ -47,7 +47,7 @@ class Sampler:
         sample = Sample(at_s=at_s, machine=machine, cpu=cpu, busy=busy, processors=processors, window_s=window_s)
         self.samples.append(sample)
 
-    def read_samples(self, machine: Machine, process: "subprocess.Popen[str]") -> None:
+    def read_samples(self, machine: Machine, process: "Popen[str]") -> None:
         """Collect a machine's samples until its connection ends."""
         assert process.stdout is not None
         previous: tuple[float, int] | None = None
@@ -102,23 +102,15 @@ def sample_nodes(session: SiteSession) -> Iterator[Sampler]:
 def sample_by_ssh(session: Session) -> Iterator[Sampler]:
     """Sample the machines of a built target while the block runs."""
     sampler = Sampler()
-    connections, listeners = [], []
-    for machine in session.environment.machines:
-        # ps(1) needs a name: no process is called “none”.
-        script = read_script(__file__, "samples.sh", INTERVAL_S, ROLES[machine.role].programs or "none")
-        address = str(session.environment.address(machine))
-        command = ["ssh", *session.shell.options(), address, f"sh -c {shlex.quote(script)}"]
-        process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
-        )
-        connections.append(process)
-        listeners.append(threading.Thread(target=sampler.read_samples, args=(machine, process), daemon=True))
-        listeners[-1].start()
-    try:
+    with ExitStack() as ending:
+        for machine in session.environment.machines:
+            # ps(1) needs a name: no process is called “none”.
+            script = read_script(__file__, "samples.sh", INTERVAL_S, ROLES[machine.role].programs or "none")
+            address = str(session.environment.address(machine))
+            command = ["ssh", *session.shell.options(), address, f"sh -c {shlex.quote(script)}"]
+            process = Popen(command, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL, text=True)
+            listener = threading.Thread(target=sampler.read_samples, args=(machine, process), daemon=True)
+            listener.start()
+            for step in (listener.join, process.wait, process.kill):  # called in the reverse order
+                ending.callback(step)
         yield sampler
-    finally:
-        for process in connections:
-            process.kill()
-            process.wait()
-        for listener in listeners:
-            listener.join()

@@ -63,7 +63,7 @@ from load.workers.arrivals import compute_arrivals, duration_s
 from load.workers.client import Client, RequestHeads
 from load.workers.locustfile_import import LocustfileError
 from load.workers.locustfile_visits import LocustfileVisits
-from load.workers.order import order
+from load.workers.order import Customer
 from load.workers.page_check import PageCheck
 from load.workers.precise_timer import PreciseTimer
 from load.workers.visit import (
@@ -244,8 +244,8 @@ class Worker:
             with gevent.Timeout(plan.timeout_s, exception=False):
                 journeys.prepare(self.url.netloc)
         functions = list_visit_functions(journeys, plan.pages, plan.folder, plan.assets_max)
-        if plan.shop:
-            functions[Visit.ORDER] = partial(order, shop=plan.shop)
+        if shop := plan.shop:
+            functions[Visit.ORDER] = lambda browser: Customer(browser, shop).order()
         weights = {visit: weight for visit, weight in plan.weights.items() if weight}
         self._functions = [functions[visit] for visit in weights]
         self._weights = list(itertools.accumulate(weights.values()))

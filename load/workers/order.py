@@ -62,8 +62,3 @@ class Customer:
         self._loaded.update(assets)
         load_assets(self.browser, assets)
         return page
-
-
-def order(browser: Browser, shop: ShopPlan) -> None:
-    """Order as a new guest."""
-    Customer(browser, shop).order()

@@ -26,9 +26,10 @@ from load.capacity import search as capacity
 from load.capacity import usl
 from load.capacity.result import CapacityResult, CapacitySearch, TrialRecord
 from load.capacity.sizing import estimate_sizes, find_saturation_point, fit_law
+from load.capacity.steadiness import summarize_machine_load
 from load.plan import Plan
 from load.results import report
-from load.results.machine_load import MachineLoad, describe_bottleneck, summarize_machine_load
+from load.results.machine_load import MachineLoad, describe_bottleneck
 from load.results.objective import LoadSummary, compute_percentiles_ms, summarize_record
 from load.results.record import (
     LINE,
