@@ -5,6 +5,7 @@ import errno
 import json
 import math
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
@@ -325,6 +326,11 @@ def test_report_of_one_hour_is_smaller_than_two_megabytes(tmp_path: Path) -> Non
     assert (tmp_path / report.PAGE).stat().st_size < 2_000_000
 
 
+def search_rate(measure: Callable[[float], str], first: float) -> capacity.Capacity:
+    """A search whose `measure` only returns how a rate misses the objective, or an empty string."""
+    return capacity.RateSearch(lambda rate, phase: capacity.Trial(rate, measure(rate), phase)).run(first)
+
+
 def test_capacity_is_between_highest_passing_and_lowest_failing_rate() -> None:
     tried_rates: list[float] = []
 
@@ -332,7 +338,7 @@ def test_capacity_is_between_highest_passing_and_lowest_failing_rate() -> None:
         tried_rates.append(rate)
         return "" if rate <= 21 else "p95 is 900 ms, limit 500 ms"
 
-    result = capacity.search(measure, 4)
+    result = search_rate(measure, 4)
     assert result.highest_passing_rate <= 21 < result.lowest_failing_rate
     assert result.lowest_failing_rate / result.highest_passing_rate <= capacity.NARROW
     assert result.limit.startswith("p95")
@@ -348,14 +354,14 @@ def test_capacity_search_revisits_an_accidental_miss(accident: int) -> None:
         count += 1
         return "p95" if count == accident or rate > 21 else ""
 
-    assert capacity.search(measure, 4).highest_passing_rate > 18
+    assert search_rate(measure, 4).highest_passing_rate > 18
 
 
 @pytest.mark.parametrize(("limit", "highest_passing", "lowest_failing"), [(0.0, 0.0, 0.5), (1e9, 10_000.0, math.inf)])
 def test_capacity_search_stops_when_all_rates_fail_or_all_pass(
     limit: float, highest_passing: float, lowest_failing: float
 ) -> None:
-    result = capacity.RateSearch(lambda rate, phase: capacity.Trial(rate, "p95" * (rate > limit), phase)).run(4)
+    result = search_rate(lambda rate: "" if rate <= limit else "p95", 4)
     assert (result.highest_passing_rate, result.lowest_failing_rate) == (highest_passing, lowest_failing)
 
 
