@@ -151,7 +151,7 @@ def test_full_disk_after_the_load_exits_with_3_and_names_the_file(site, monkeypa
         capture_output=True,
         text=True,
         check=False,
-        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (4_000, 4_000)),
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (8_000, 8_000)),
     )
     assert (done.returncode, done.stderr.endswith("run/report.html: File too large\n")) == (3, True), done.stderr
     assert ("Traceback" in done.stderr, list(site.folder.glob("run/*.html"))) == (False, [])
