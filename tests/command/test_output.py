@@ -43,8 +43,8 @@ def test_help_is_plain_and_fits_80_columns(name):
 @pytest.mark.parametrize("separator", [[], ["--"]])
 def test_options_after_the_machine_belong_to_the_executed_command(separator, monkeypatch):
     mock, words = Mock(), ["grep", "--help", "-c", "--", "a b"]
-    for name in ("_require_daemon", "_find_vmid", "_execute_on_machine"):
-        monkeypatch.setattr(f"lab.__main__.{name}", mock)
+    for name in ("require_daemon", "_find_vmid", "_execute_on_machine"):
+        monkeypatch.setattr(f"lab.commands.shell.{name}", mock)
     assert CliRunner().invoke(app, ["lab", "exec", "worker", *separator, *words]).exit_code == 0
     assert mock.call_args.args[-1] == words
 

@@ -37,10 +37,10 @@ from environments.model import Machine
 from environments.roles import Role
 from environments.secret import SecretRef
 from haproof.commands import chaos as commands
+from haproof.commands import lab as lab_commands
 from health import nas
 from health.built import list_parts, run_check
 from health.part_state import HEALTHY_STATE, NO_ADDRESS, NO_TABLES, NO_TUNNEL, PartState
-from lab import __main__ as lab_commands
 from lab import provider
 from provisioning.actions.ndb import NdbCluster
 from provisioning.session import open_session
@@ -635,8 +635,8 @@ def test_printed_command_starts_machine_in_lab(tmp_path: Path, monkeypatch: pyte
     with client.served() as (port, authority):
         secret = {"user": "root@pam", "token_name": "haproof", "token_value": SECRET}
         api = ProxmoxAPI("127.0.0.1", port=port, verify_ssl=str(authority), **secret)
-        monkeypatch.setattr(lab_commands, "_require_daemon", lambda _: None)
-        monkeypatch.setattr(lab_commands, "_connect_to_api", lambda _: api)
+        monkeypatch.setattr("lab.commands.machines.require_daemon", lambda: None)
+        monkeypatch.setattr("lab.commands.machines.connect_to_api", lambda _: api)
         result = CliRunner().invoke(lab_commands.app, arguments)
         assert result.exit_code == 0, result.output
         assert api.nodes("pve").qemu(220).status.current.get()["status"] == "running"

@@ -7,7 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from common.poll import poll
-from lab.__main__ import app
+from haproof.commands.lab import app
 from lab.guests.base import BaseDriver
 from lab.guests.folder import GuestFolder
 from lab.paths import Paths

@@ -11,8 +11,8 @@ import uvicorn
 from typer.testing import CliRunner
 
 from environments.load import find_environment, load_environment
+from haproof.commands import lab as commands
 from haproof.commands.main import app
-from lab import __main__ as commands
 from lab.daemon import capacity, web_server
 from lab.daemon.capacity import Processors
 from lab.daemon.cgroup import Cgroup, Hierarchy

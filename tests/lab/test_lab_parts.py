@@ -23,8 +23,9 @@ import yaml
 from proxmoxer import ProxmoxAPI
 from typer.testing import CliRunner
 
-from lab import __main__ as commands
+from haproof.commands import lab as commands
 from lab import provider
+from lab.commands import machines, shell
 from lab.daemon import resources, sysctl
 from lab.daemon.cgroup import Cgroup, Hierarchy, parse_hierarchies
 from lab.daemon.child import Child
@@ -431,10 +432,11 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LabClient]:
     with client.served() as (port, authority):
         secret = {"user": "root@pam", "token_name": "haproof", "token_value": SECRET}
         api = ProxmoxAPI("127.0.0.1", port=port, verify_ssl=str(authority), **secret)
-        monkeypatch.setattr(commands, "_require_daemon", lambda _: None)
-        monkeypatch.setattr(commands, "_is_cluster", lambda _: False)
-        monkeypatch.setattr(commands, "_request_of_nas", lambda *_: None)
-        monkeypatch.setattr(commands, "_connect_to_api", lambda _: api)
+        monkeypatch.setattr(machines, "require_daemon", lambda: None)
+        monkeypatch.setattr(machines, "_request_of_nas", lambda *_: None)
+        for module in ("daemon", "machines", "status"):
+            monkeypatch.setattr(f"lab.commands.{module}.has_cluster", lambda _: False)
+            monkeypatch.setattr(f"lab.commands.{module}.connect_to_api", lambda _: api)
         yield client
 
 
@@ -451,7 +453,7 @@ def test_snapshot_and_rollback_wait_for_machines_of_the_same_name(lab: LabClient
 
 def test_interrupted_snapshot_leaves_no_machine_suspended(lab: LabClient, monkeypatch: pytest.MonkeyPatch) -> None:
     """At the Ctrl-C, snapshots are being taken, and one machine has lost its power."""
-    get_finished_task = commands._get_finished_task
+    get_finished_task = machines._get_finished_task
 
     def interrupt(api: object, upid: str) -> object:
         if ":qmsnapshot:" not in upid:
@@ -460,7 +462,7 @@ def test_interrupted_snapshot_leaves_no_machine_suspended(lab: LabClient, monkey
         threading.Timer(1, gate.close).start()
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(commands, "_get_finished_task", interrupt)
+    monkeypatch.setattr(machines, "_get_finished_task", interrupt)
     with ExitStack() as gate:
         gate.enter_context(lab.driver.held("snapshot"))
         result = CliRunner().invoke(commands.app, ["snapshot", "first"])
@@ -475,7 +477,7 @@ def test_invalid_snapshot_name_suspends_no_machine(lab: LabClient) -> None:
 
 
 def test_task_that_does_not_end_is_reported(lab: LabClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commands, "TASK_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(machines, "TASK_TIMEOUT_S", 0.1)
     with lab.driver.held("suspend"):
         result = CliRunner().invoke(commands.app, ["qm", "suspend", "101"])
     assert result.output == "lab: suspend 101: task: timed out after 0 s; last seen: running\n"
@@ -496,17 +498,17 @@ def test_kubectl_uses_the_next_machine_when_one_is_suspended(monkeypatch: pytest
     chosen: list[int] = []
     monkeypatch.setattr(sys, "argv", ["lab", "kubectl", "get", "nodes"])
     monkeypatch.setattr(subprocess, "run", run)
-    monkeypatch.setattr(commands, "_require_daemon", lambda _: None)
-    monkeypatch.setattr(commands, "list_running_guests", lambda _: {101: "master01", 102: "master02"})
-    monkeypatch.setattr(commands, "_build_command", lambda _daemon, _paths, vmid, _argv: [str(vmid)])
-    monkeypatch.setattr(commands, "_execute_on_machine", lambda _daemon, _paths, vmid, _argv: chosen.append(vmid))
+    monkeypatch.setattr(shell, "require_daemon", lambda: None)
+    monkeypatch.setattr(shell, "list_running_guests", lambda _: {101: "master01", 102: "master02"})
+    monkeypatch.setattr(shell, "_build_command", lambda _daemon, _paths, vmid, _argv: [str(vmid)])
+    monkeypatch.setattr(shell, "_execute_on_machine", lambda _daemon, _paths, vmid, _argv: chosen.append(vmid))
     result = CliRunner().invoke(commands.app, ["kubectl", "get", "nodes"])
     assert chosen == [102], result.output
 
 
 def test_status_shows_which_machines_are_suspended(lab: LabClient, monkeypatch: pytest.MonkeyPatch) -> None:
     daemon = SimpleNamespace(pid=1, started="today", folder="/checkout")
-    monkeypatch.setattr(commands, "find_running_daemon", lambda _: daemon)
+    monkeypatch.setattr("lab.commands.status.find_running_daemon", lambda _: daemon)
     monkeypatch.setattr(resources, "find_resources", lambda _: "no resources")
     lab.driver.states[101] = "paused"
     output = CliRunner().invoke(commands.app, ["status"]).output
@@ -514,7 +516,7 @@ def test_status_shows_which_machines_are_suspended(lab: LabClient, monkeypatch: 
 
 
 def test_doctor_does_not_count_what_the_running_lab_uses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commands, "find_running_daemon", lambda _: SimpleNamespace(pid=1))
+    monkeypatch.setattr("lab.commands.doctor.find_running_daemon", lambda _: SimpleNamespace(pid=1))
     monkeypatch.setattr(provider, "find_problems", lambda _: ["1000 MiB of memory are free"])
     result = CliRunner().invoke(commands.app, ["doctor"])
     assert (result.exit_code, result.stdout) == (0, "the lab is up: this computer can run it\n")

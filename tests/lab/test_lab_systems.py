@@ -15,8 +15,8 @@ import urllib3
 
 from common.exits import reporting_errors
 from environments.load import find_environment, read_settings, validate_settings
-from lab import __main__ as commands
 from lab import installation
+from lab.commands.daemon import connect_to_api
 from lab.daemon import certificates, doctor, namespace
 from lab.edge import imap
 from lab.paths import Paths
@@ -185,5 +185,7 @@ def test_commands_of_the_lab_trust_its_ca_under_the_strict_rules_of_python_3_13(
     certificates.ensure_certificate(client.paths.state, ["pve"], as_pve=True)
     with client.served() as (port, authority):
         (authority.parent / "api-token").write_text(SECRET)
-        monkeypatch.setattr(commands, "_list_hosts", lambda _: [{"address": f"127.0.0.1:{port}", "power": "on"}])
-        assert commands._connect_to_api(Mock(state=authority.parent)).nodes.get()[0]["node"] == "pve"
+        monkeypatch.setattr(
+            "lab.commands.daemon.list_hosts", lambda _: [{"address": f"127.0.0.1:{port}", "power": "on"}]
+        )
+        assert connect_to_api(Mock(state=authority.parent)).nodes.get()[0]["node"] == "pve"

@@ -8,8 +8,8 @@ from starlette.testclient import TestClient
 from typer.testing import CliRunner
 
 from environments.load import find_environment, load_environment
+from haproof.commands.lab import app
 from lab import provider
-from lab.__main__ import app
 from lab.daemon.lock import DaemonRecord
 from lab.guests.driver import VirtualMachines
 from lab.guests.virtual import qemu

@@ -45,6 +45,7 @@ PACKAGES = (
 )
 # Modules that may sleep: `poll` itself, a measurement of idle time, and the load generator, which keeps exact times.
 MAY_SLEEP = ("common/poll.py", "chaos/record/rates.py", "load/workers/generator.py", "load/workers/precise_timer.py")
+LAB_COMMANDS = "haproof/commands/lab.py"  # the only module outside of lab/ that imports the lab
 RULES: list[tuple[Rule, Sequence[str]]] = [
     (house_rules.asynchronous, ("steps",)),
     (house_rules.sleeping, tuple(set(PACKAGES) - {"environments", "certificate", "lab", "nightly", "haproof"})),
@@ -74,8 +75,31 @@ def list_errors(rule: Rule, source: str) -> list[str]:
 def test_modules_obey_the_rule(rule: Rule, folders: Sequence[str]) -> None:
     modules = parse_modules(*folders)
     assert len(modules) >= 10
-    exempt = MAY_SLEEP if rule is house_rules.sleeping else ()
+    exempt = {house_rules.sleeping: MAY_SLEEP, house_rules.knowing_the_lab: (LAB_COMMANDS,)}.get(rule, ())
     assert [f"{path}:{error}" for path, tree in modules.items() if path not in exempt for error in rule(tree)] == []
+
+
+def test_commands_of_the_lab_are_only_declared_and_passed_on() -> None:
+    assert list_errors(house_rules.doing_the_work_of_the_lab, (ROOT / LAB_COMMANDS).read_text()) == []
+
+
+COMMAND = '@app.command()\ndef up(name):\n    """Up."""\n    from lab import provider\n    '
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("from lab import provider", "1: does more than declare"),
+        ("def is_up():\n    from lab import provider\n    provider.is_up()", "1: does more than declare"),
+        (f"{COMMAND}if provider.is_up(): provider.down()", "2: does more than declare"),
+        (f"{COMMAND}provider.down()\n    provider.up()", "2: does more than declare"),
+        (f"{COMMAND}print(provider.is_up() or provider.up())", "5: has logic"),
+        (f'{COMMAND}provider.up(name == "lab")', "5: asks whether this is the lab"),
+    ],
+)
+def test_logic_among_the_commands_of_the_lab_is_an_error(source: str, message: str) -> None:
+    (error,) = list_errors(house_rules.doing_the_work_of_the_lab, source)
+    assert error.startswith(message)
 
 
 INVALID_SOURCES: list[tuple[Rule, str, str]] = [
@@ -85,6 +109,8 @@ INVALID_SOURCES: list[tuple[Rule, str, str]] = [
     (house_rules.sleeping, "import gevent\ngevent.sleep(0)", "2: sleeps"),
     (house_rules.knowing_the_lab, "from lab.paths import Paths", "1: imports the lab"),
     (house_rules.knowing_the_lab, "def f():\n    import lab", "2: imports the lab"),
+    (house_rules.knowing_the_lab, "from haproof.commands import lab", "1: imports the lab"),
+    (house_rules.knowing_the_lab, "from haproof.commands.lab import status", "1: imports the lab"),
     (house_rules.knowing_the_lab, 'if environment.name == "lab": pass', "1: asks whether this is the lab"),
     (house_rules.knowing_the_lab, 'if provider in ("lab", "other"): pass', "1: asks whether this is the lab"),
     (house_rules.knowing_the_lab, 'match name:\n    case "lab": pass', "2: asks whether this is the lab"),

@@ -116,16 +116,43 @@ def sleeping(tree: ast.Module) -> Iterator[str]:
 
 def knowing_the_lab(tree: ast.Module) -> Iterator[str]:
     """Outside of `lab/`, the lab is a hypervisor like any other: no code checks for it."""
+    yield from (f"{node.lineno}: imports the lab" for node in ast.walk(tree) if _imports_the_lab(node))
+    yield from _asking_for_the_lab(tree)
+
+
+def doing_the_work_of_the_lab(tree: ast.Module) -> Iterator[str]:
+    """The module that declares `haproof lab` may import the lab, but only in a command, which makes one call."""
+    yield from _asking_for_the_lab(tree)
     for node in ast.walk(tree):
+        if isinstance(node, ast.IfExp | ast.BoolOp | ast.Lambda | ast.ListComp | ast.GeneratorExp | ast.DictComp):
+            yield f"{node.lineno}: has logic"
+    for node in tree.body:
         match node:
-            case ast.Import(names=names) if any(alias.name.partition(".")[0] == "lab" for alias in names):
-                yield f"{node.lineno}: imports the lab"
-            case ast.ImportFrom(module=str(module), level=0) if module.partition(".")[0] == "lab":
-                yield f"{node.lineno}: imports the lab"
-            case ast.Compare() | ast.match_case():
-                condition = node if isinstance(node, ast.Compare) else node.pattern
-                if any(isinstance(part, ast.Constant) and part.value == "lab" for part in ast.walk(condition)):
-                    yield f"{condition.lineno}: asks whether this is the lab"
+            case ast.FunctionDef(
+                decorator_list=[ast.Call(func=ast.Attribute(attr="command"))],
+                body=[ast.Expr(ast.Constant()), ast.ImportFrom(), ast.Expr(ast.Call())],
+            ):
+                pass
+            case ast.ImportFrom() | ast.Import() | ast.Assign() | ast.Expr() if not _imports_the_lab(node):
+                pass
+            case _:
+                yield f"{node.lineno}: does more than declare a command and pass it on"
+
+
+def _imports_the_lab(node: ast.AST) -> bool:
+    """Also through the declarations of its commands."""
+    if not isinstance(node, ast.Import | ast.ImportFrom) or getattr(node, "level", 0):
+        return False
+    package = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+    return any(f"{package}{alias.name}.".startswith(("lab.", "haproof.commands.lab.")) for alias in node.names)
+
+
+def _asking_for_the_lab(tree: ast.Module) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Compare | ast.match_case):
+            condition = node if isinstance(node, ast.Compare) else node.pattern
+            if any(isinstance(part, ast.Constant) and part.value == "lab" for part in ast.walk(condition)):
+                yield f"{condition.lineno}: asks whether this is the lab"
 
 
 def swallowing(tree: ast.Module) -> Iterator[str]:

@@ -2,14 +2,11 @@
 
 import shutil
 import time
-from typing import Annotated
 
 import typer
 
 from lab.mirror.store import BuildError, Entry, apt_archive, builds, key, size_bytes
 from lab.paths import Paths
-
-cache_app = typer.Typer(help="Show or clean the cache of built packages and images.")
 
 
 def _format_entry(entry: Entry) -> str:
@@ -18,7 +15,6 @@ def _format_entry(entry: Entry) -> str:
     return f"{entry.size_bytes / 2**20:9.1f} MiB  used {age_days:4.1f} days ago  {entry.path.name}{state}"
 
 
-@cache_app.command("list")
 def list_entries() -> None:
     """Show every entry with its size and last use."""
     paths = Paths.default()
@@ -30,18 +26,9 @@ def list_entries() -> None:
     typer.echo(f"{(sum(e.size_bytes for e in entries) + apt_bytes) / 2**20:9.1f} MiB in {paths.cache}")
 
 
-@cache_app.command()
-def prune(
-    everything: Annotated[
-        bool,
-        typer.Option("--all", help="Also remove current entries and Debian packages; the next start builds all again."),
-    ] = False,
-) -> None:
-    """Remove entries that this version of haproof does not use, and unfinished builds.
-
-    Entries that a running lab serves stay.
-    """
-    # Help must not wait for these imports.
+def prune(everything: bool) -> None:
+    """Remove the entries that no recipe needs, or all of them; raises typer.Exit during a build."""
+    # The list of entries must not wait for these imports.
     from lab.mirror.content import MINORS, SOURCES, URL, recipes  # noqa: PLC0415
     from lab.mirror.recipes.nas import NasSystem  # noqa: PLC0415
     from lab.mirror.recipes.virtual import VirtualTemplate  # noqa: PLC0415

@@ -1,0 +1,1 @@
+"""What the commands of `haproof lab` do; `haproof.commands.lab` declares them."""
