@@ -1,1 +1,1 @@
-"""The emulated Proxmox VE API: translates requests to calls of `lab.pve.hypervisor`, and results to PVE's responses."""
+"""The emulated Proxmox VE API: translates requests to calls of `lab.pve`, and results to PVE's responses."""

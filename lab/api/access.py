@@ -1,11 +1,9 @@
 """/access: permissions."""
 
-from typing import Annotated
-
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 
 from lab.api.auth import PRIVILEGES
-from lab.api.parameters import Parameters
+from lab.api.parameters import Parameters, Read
 from lab.api.responses import Data
 from lab.api.rights import CallerRights
 from lab.api.routes import API_PATH
@@ -21,9 +19,7 @@ def add_calls(app: FastAPI) -> None:
     """Add these calls to `app`."""
 
     @app.get(f"{API_PATH}/access/permissions")
-    def permissions(
-        parameters: Annotated[PermissionsParameters, Depends(PermissionsParameters.read)], rights: CallerRights
-    ) -> Data:
+    def permissions(parameters: Read[PermissionsParameters], rights: CallerRights) -> Data:
         # None: all privileges
         privileges = rights.privileges_at(parameters.path or "/")
         return Data(

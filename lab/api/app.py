@@ -45,9 +45,9 @@ async def _find_node(hypervisor: EmulatedHypervisor, request: Request) -> str:
     return str(name)
 
 
-def create_app(hypervisor: EmulatedHypervisor, auth: Auth, cluster: Cluster | None = None) -> FastAPI:
-    """The Proxmox VE API of all hosts of `hypervisor`, for callers that `auth` knows."""
-    cluster = cluster or Cluster(hypervisor)
+def create_app(cluster: Cluster, auth: Auth) -> FastAPI:
+    """The Proxmox VE API of all hosts of `cluster`, for callers that `auth` knows."""
+    hypervisor = cluster.hypervisor
 
     async def authorize(request: Request) -> None:
         request.state.user = auth.authenticate(request)
@@ -83,11 +83,11 @@ def create_app(hypervisor: EmulatedHypervisor, auth: Auth, cluster: Cluster | No
         return error_response(PveError(501, f"Method '{call}' not implemented"))
 
     access.add_calls(app)
-    cluster_calls.add_calls(app, hypervisor, cluster)
+    cluster_calls.add_calls(app, cluster)
     ha.add_calls(app, cluster)
     node.add_calls(app, hypervisor)
     storage.add_calls(app, hypervisor)
-    qemu.add_calls(app, hypervisor, cluster)
+    qemu.add_calls(app, cluster)
     migration.add_calls(app, cluster)
     backup.add_calls(app, hypervisor)
     return app

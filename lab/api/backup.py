@@ -8,10 +8,10 @@ import uuid
 from collections.abc import Mapping
 from typing import Annotated, Any
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 from pydantic import AfterValidator, Field
 
-from lab.api.parameters import Boolean, ConfigId, NodeParameters, Parameters, StorageName, one_of
+from lab.api.parameters import Boolean, ConfigId, NodeParameters, Parameters, Read, StorageName, one_of
 from lab.api.responses import Data, to_pve_values
 from lab.api.rights import CalledNode, CallerName, CallerRights, Rights
 from lab.api.routes import CLUSTER_PATH, JOB_PATH, NODE_PATH
@@ -112,17 +112,15 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
     jobs = hypervisor.backup_jobs
 
     @app.get(f"{CLUSTER_PATH}/backup")
-    def list_jobs(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+    def list_jobs(_: Read[Parameters]) -> Data:
         return Data([{**job, "id": name, "type": "vzdump"} for name, job in jobs.read().items()])
 
     @app.get(JOB_PATH)
-    def get_job(parameters: Annotated[JobParameters, Depends(JobParameters.read)]) -> Data:
+    def get_job(parameters: Read[JobParameters]) -> Data:
         return Data({**jobs.get(parameters.id), "id": parameters.id, "type": "vzdump"})
 
     @app.post(f"{CLUSTER_PATH}/backup")
-    def create_job(
-        parameters: Annotated[CreateJobParameters, Depends(CreateJobParameters.read)], rights: CallerRights
-    ) -> Data:
+    def create_job(parameters: Read[CreateJobParameters], rights: CallerRights) -> Data:
         job = {"enabled": 1, **parameters.options()}
         _require_storage_privilege(rights, job)
         if "schedule" not in job:
@@ -133,9 +131,7 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         return Data(None)  # PVE does not return the id
 
     @app.put(JOB_PATH)
-    def update_job(
-        parameters: Annotated[UpdateJobParameters, Depends(UpdateJobParameters.read)], rights: CallerRights
-    ) -> Data:
+    def update_job(parameters: Read[UpdateJobParameters], rights: CallerRights) -> Data:
         changes = parameters.options()
         # The user needs the privilege on the job's new storage and on its old one.
         for job in (changes if "storage" in changes else None, jobs.read().get(parameters.id)):
@@ -145,17 +141,12 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         return Data(None)
 
     @app.delete(JOB_PATH)
-    def delete_job(parameters: Annotated[JobParameters, Depends(JobParameters.read)]) -> Data:
+    def delete_job(parameters: Read[JobParameters]) -> Data:
         jobs.delete(parameters.id)
         return Data(None)
 
     @app.post(f"{NODE_PATH}/vzdump")
-    def vzdump(
-        parameters: Annotated[VzdumpParameters, Depends(VzdumpParameters.read)],
-        caller: CallerName,
-        node: CalledNode,
-        rights: CallerRights,
-    ) -> Data:
+    def vzdump(parameters: Read[VzdumpParameters], caller: CallerName, node: CalledNode, rights: CallerRights) -> Data:
         if not parameters.vmid:
             raise parameter_error({"vmid": "property is missing"})
         for name, only in (("mode", "snapshot"), ("compress", "zstd")):

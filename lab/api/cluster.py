@@ -2,17 +2,16 @@
 
 from typing import Annotated
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 
 from lab.api import serializers
-from lab.api.parameters import Parameters, Vmid, one_of
+from lab.api.parameters import Parameters, Read, Vmid, one_of
 from lab.api.responses import Data
 from lab.api.rights import CalledNode, CallerRights
 from lab.api.routes import API_PATH, CLUSTER_PATH
 from lab.pve.cluster import RELEASE, VERSIONS, Cluster
 from lab.pve.errors import parameter_error
 from lab.pve.hosts import SINGLE_ADDRESS
-from lab.pve.hypervisor import EmulatedHypervisor
 
 VERSION, REPOSITORY_ID = VERSIONS[RELEASE], "0123456789abcdef"
 CLUSTER_NAME = "lab"
@@ -30,20 +29,16 @@ class NextIdParameters(Parameters):
     vmid: Vmid | None = None
 
 
-def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor, cluster: Cluster | None = None) -> None:
+def add_calls(app: FastAPI, cluster: Cluster) -> None:
     """Add these calls to `app`."""
-    cluster = cluster or Cluster(hypervisor)
-    hosts = hypervisor.hosts
+    hypervisor, hosts = cluster.hypervisor, cluster.hosts
 
     @app.get(f"{API_PATH}/version")
-    def get_version(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+    def get_version(_: Read[Parameters]) -> Data:
         return Data({"version": VERSIONS[cluster.release], "release": cluster.release, "repoid": REPOSITORY_ID})
 
     @app.get(f"{CLUSTER_PATH}/resources")
-    def resources(
-        parameters: Annotated[ResourceListParameters, Depends(ResourceListParameters.read)],
-        rights: CallerRights,
-    ) -> Data:
+    def resources(parameters: Read[ResourceListParameters], rights: CallerRights) -> Data:
         rows = []
         if parameters.type in (None, "vm"):
             for machine in rights.visible(hypervisor.inventory):
@@ -70,7 +65,7 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor, cluster: Cluster | N
         return Data(rows)
 
     @app.get(f"{CLUSTER_PATH}/status")
-    def status(_: Annotated[Parameters, Depends(Parameters.read)], node: CalledNode) -> Data:
+    def status(_: Read[Parameters], node: CalledNode) -> Data:
         rows = [
             {
                 "id": f"node/{host.name}",
@@ -88,7 +83,7 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor, cluster: Cluster | N
         return Data([{**whole, "quorate": int(hosts.is_quorate)}, *rows] if hosts.is_cluster else rows)
 
     @app.get(f"{CLUSTER_PATH}/nextid")
-    def next_id(parameters: Annotated[NextIdParameters, Depends(NextIdParameters.read)]) -> Data:
+    def next_id(parameters: Read[NextIdParameters]) -> Data:
         if parameters.vmid is not None and parameters.vmid in hypervisor.inventory:
             raise parameter_error({"vmid": f"VM {parameters.vmid} already exists"})
         # A string, though the schema says integer.

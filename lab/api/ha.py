@@ -5,10 +5,10 @@ import time
 from collections.abc import Iterator
 from typing import Annotated, Any
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 from pydantic import AfterValidator, Field
 
-from lab.api.parameters import UNDEFINED, Boolean, ConfigId, Count, NodeName, Parameters, one_of
+from lab.api.parameters import UNDEFINED, Boolean, ConfigId, Count, NodeName, Parameters, Read, one_of
 from lab.api.responses import Data, to_pve_values
 from lab.api.routes import CLUSTER_PATH
 from lab.pve import vmconfig
@@ -169,7 +169,7 @@ def add_calls(app: FastAPI, cluster: Cluster) -> None:
         _add_rule_calls(app, cluster)
 
     @app.get(f"{HA_PATH}/status/current")
-    def status(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+    def status(_: Read[Parameters]) -> Data:
         return Data([*_list_host_rows(cluster), *_list_service_rows(cluster)])
 
 
@@ -193,15 +193,15 @@ def _add_resource_calls(app: FastAPI, cluster: Cluster) -> None:
     manager, config, path = cluster.ha, cluster.ha.config, f"{HA_PATH}/resources"
 
     @app.get(path)
-    def resources(parameters: Annotated[ResourceListParameters, Depends(ResourceListParameters.read)]) -> Data:
+    def resources(parameters: Read[ResourceListParameters]) -> Data:
         return Data([_format(manager, "resources", sid) for sid in config.read("resources") if parameters.type != "ct"])
 
     @app.get(f"{path}/{{sid}}")
-    def resource(parameters: Annotated[ResourceParameters, Depends(ResourceParameters.read)]) -> Data:
+    def resource(parameters: Read[ResourceParameters]) -> Data:
         return Data(_format(manager, "resources", parameters.sid))
 
     @app.post(path)
-    def create(parameters: Annotated[CreateResourceParameters, Depends(CreateResourceParameters.read)]) -> Data:
+    def create(parameters: Read[CreateResourceParameters]) -> Data:
         options = _read_resource(cluster, parameters)
         if to_vmid(parameters.sid) not in cluster.hypervisor.inventory:
             raise PveError(500, f"resource '{parameters.sid}' does not exist in cluster")
@@ -209,7 +209,7 @@ def _add_resource_calls(app: FastAPI, cluster: Cluster) -> None:
         return Data()
 
     @app.put(f"{path}/{{sid}}")
-    def update(parameters: Annotated[UpdateResourceParameters, Depends(UpdateResourceParameters.read)]) -> Data:
+    def update(parameters: Read[UpdateResourceParameters]) -> Data:
         options = _read_resource(cluster, parameters)
         if parameters.group and parameters.group not in config.read("groups"):
             raise PveError(500, f"HA group '{parameters.group}' does not exist")
@@ -219,14 +219,14 @@ def _add_resource_calls(app: FastAPI, cluster: Cluster) -> None:
         return Data()
 
     @app.delete(f"{path}/{{sid}}")
-    def delete(parameters: Annotated[DeleteResourceParameters, Depends(DeleteResourceParameters.read)]) -> Data:
+    def delete(parameters: Read[DeleteResourceParameters]) -> Data:
         if cluster.major_release == 8 and "purge" in parameters.model_fields_set:
             raise parameter_error({"purge": UNDEFINED})
         config.delete("resources", parameters.sid, purge=parameters.purge)
         return Data()
 
     @app.post(f"{path}/{{sid}}/migrate")
-    def migrate(parameters: Annotated[MigrateResourceParameters, Depends(MigrateResourceParameters.read)]) -> Data:
+    def migrate(parameters: Read[MigrateResourceParameters]) -> Data:
         vmid, node = to_vmid(parameters.sid), cluster.hosts.get(parameters.node).name
         if not manager.is_managed(vmid):
             raise PveError(500, f"resource '{parameters.sid}' is not HA managed")
@@ -244,27 +244,27 @@ def _add_rule_calls(app: FastAPI, cluster: Cluster) -> None:
         return {key: value for key, value in parameters.options().items() if key != "disable" or parameters.disable}
 
     @app.get(path)
-    def rules(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+    def rules(_: Read[Parameters]) -> Data:
         names = enumerate(config.read("rules"), start=1)
         return Data([{**_format(cluster.ha, "rules", name), "order": order} for order, name in names])
 
     @app.get(f"{path}/{{rule}}")
-    def rule(parameters: Annotated[RuleParameters, Depends(RuleParameters.read)]) -> Data:
+    def rule(parameters: Read[RuleParameters]) -> Data:
         return Data(_format(cluster.ha, "rules", parameters.rule))
 
     @app.post(path)
-    def create(parameters: Annotated[CreateRuleParameters, Depends(CreateRuleParameters.read)]) -> Data:
+    def create(parameters: Read[CreateRuleParameters]) -> Data:
         config.create("rules", parameters.rule, read_rule(parameters))
         return Data()
 
     @app.put(f"{path}/{{rule}}")
-    def update(parameters: Annotated[UpdateRuleParameters, Depends(UpdateRuleParameters.read)]) -> Data:
+    def update(parameters: Read[UpdateRuleParameters]) -> Data:
         deletes = vmconfig.split_list(parameters.delete)
         config.update("rules", parameters.rule, read_rule(parameters), deletes, parameters.digest)
         return Data()
 
     @app.delete(f"{path}/{{rule}}")
-    def delete(parameters: Annotated[RuleParameters, Depends(RuleParameters.read)]) -> Data:
+    def delete(parameters: Read[RuleParameters]) -> Data:
         config.delete("rules", parameters.rule)
         return Data()
 
@@ -277,30 +277,30 @@ def _add_group_calls(app: FastAPI, cluster: Cluster) -> None:
             raise PveError(500, f"cannot {action}: ha groups have been migrated to rules")
 
     @app.get(path)
-    def groups(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+    def groups(_: Read[Parameters]) -> Data:
         check_release("index groups")
         return Data([_format(cluster.ha, "groups", name) for name in config.read("groups")])
 
     @app.get(f"{path}/{{group}}")
-    def group(parameters: Annotated[GroupParameters, Depends(GroupParameters.read)]) -> Data:
+    def group(parameters: Read[GroupParameters]) -> Data:
         check_release("read group")
         return Data(_format(cluster.ha, "groups", parameters.group))
 
     @app.post(path)
-    def create(parameters: Annotated[CreateGroupParameters, Depends(CreateGroupParameters.read)]) -> Data:
+    def create(parameters: Read[CreateGroupParameters]) -> Data:
         check_release("create group")
         config.create("groups", parameters.group, parameters.options("group"))
         return Data()
 
     @app.put(f"{path}/{{group}}")
-    def update(parameters: Annotated[UpdateGroupParameters, Depends(UpdateGroupParameters.read)]) -> Data:
+    def update(parameters: Read[UpdateGroupParameters]) -> Data:
         check_release("update group")
         deletes = vmconfig.split_list(parameters.delete)
         config.update("groups", parameters.group, parameters.options("group"), deletes, parameters.digest)
         return Data()
 
     @app.delete(f"{path}/{{group}}")
-    def delete(parameters: Annotated[GroupParameters, Depends(GroupParameters.read)]) -> Data:
+    def delete(parameters: Read[GroupParameters]) -> Data:
         check_release("delete group")
         config.delete("groups", parameters.group)
         return Data()

@@ -2,10 +2,10 @@
 
 from typing import Annotated
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 from pydantic import Field
 
-from lab.api.parameters import Boolean, DiskFormat, NodeName, StorageName, VmParameters
+from lab.api.parameters import Boolean, DiskFormat, NodeName, Read, StorageName, VmParameters
 from lab.api.responses import Data
 from lab.api.rights import CallerName, CallerRights
 from lab.api.routes import VM_PATH
@@ -36,11 +36,7 @@ def add_calls(app: FastAPI, cluster: Cluster) -> None:
     migrations, storage = cluster.migrations, cluster.hypervisor.storage
 
     @app.post(f"{VM_PATH}/migrate")
-    def migrate(
-        parameters: Annotated[MigrateParameters, Depends(MigrateParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-    ) -> Data:
+    def migrate(parameters: Read[MigrateParameters], caller: CallerName, rights: CallerRights) -> Data:
         vmid, target = parameters.vmid, parameters.target
         migrations.check(vmid, target, online=parameters.online)
         to_storage = None if parameters.targetstorage == "1" else parameters.targetstorage
@@ -55,11 +51,7 @@ def add_calls(app: FastAPI, cluster: Cluster) -> None:
         return Data(migrations.migrate(vmid, target, caller, with_local_disks=with_local_disks, to_storage=to_storage))
 
     @app.post(f"{VM_PATH}/move_disk")
-    def move_disk(
-        parameters: Annotated[MoveDiskParameters, Depends(MoveDiskParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-    ) -> Data:
+    def move_disk(parameters: Read[MoveDiskParameters], caller: CallerName, rights: CallerRights) -> Data:
         if parameters.storage is None:
             raise parameter_error(dict.fromkeys(("storage", "target-vmid"), "either set 'storage' or 'target-vmid'"))
         rights.require(f"/storage/{parameters.storage}", "Datastore.AllocateSpace")

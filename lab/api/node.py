@@ -5,10 +5,10 @@ import time
 from ipaddress import IPv4Interface
 from typing import Annotated
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 
 from lab.api import serializers
-from lab.api.parameters import Count, NodeParameters, Parameters, Vmid, one_of
+from lab.api.parameters import Count, NodeParameters, Parameters, Read, Vmid, one_of
 from lab.api.responses import Data
 from lab.api.rights import CalledNode, CallerRights, Rights
 from lab.api.routes import API_PATH, NODE_PATH
@@ -61,30 +61,26 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
     hosts = hypervisor.hosts
 
     @app.get(f"{API_PATH}/nodes")
-    def nodes(_: Annotated[Parameters, Depends(Parameters.read)]) -> Data:
+    def nodes(_: Read[Parameters]) -> Data:
         return Data([serializers.node_resource(each.name, hosts.is_online(each.name)) for each in hosts])
 
     @app.get(f"{NODE_PATH}/time")
-    def get_time(_: Annotated[NodeParameters, Depends(NodeParameters.read)]) -> Data:
+    def get_time(_: Read[NodeParameters]) -> Data:
         now_s = int(time.time())
         return Data({"time": now_s, "localtime": now_s, "timezone": "UTC"})
 
     @app.get(f"{NODE_PATH}/dns")
-    def dns(_: Annotated[NodeParameters, Depends(NodeParameters.read)]) -> Data:
+    def dns(_: Read[NodeParameters]) -> Data:
         return Data({f"dns{number}": server for number, server in enumerate(hypervisor.name_servers, start=1)})
 
     @app.get(f"{NODE_PATH}/status")
-    def status(_: Annotated[NodeParameters, Depends(NodeParameters.read)]) -> Data:
+    def status(_: Read[NodeParameters]) -> Data:
         # Only what haproof reads.
         memory = host.read_memory()
         return Data({"cpuinfo": {"cpus": os.cpu_count()}, "memory": {"total": memory.total, "used": memory.used}})
 
     @app.get(f"{NODE_PATH}/network")
-    def networks(
-        parameters: Annotated[NetworkListParameters, Depends(NetworkListParameters.read)],
-        rights: CallerRights,
-        node: CalledNode,
-    ) -> Data:
+    def networks(parameters: Read[NetworkListParameters], rights: CallerRights, node: CalledNode) -> Data:
         serialize = serializers.spanning_bridge if hosts.is_cluster else serializers.bridge
         rows = [serialize(bridge, priority) for priority, bridge in enumerate(hypervisor.bridges, start=3)]
         if hosts.is_cluster:
@@ -99,11 +95,7 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         )
 
     @app.get(f"{NODE_PATH}/tasks")
-    def tasks(
-        parameters: Annotated[TaskListParameters, Depends(TaskListParameters.read)],
-        rights: CallerRights,
-        node: CalledNode,
-    ) -> Data:
+    def tasks(parameters: Read[TaskListParameters], rights: CallerRights, node: CalledNode) -> Data:
         is_auditor = rights.may(f"/nodes/{node}", "Sys.Audit")
         visible = [task for task in hypervisor.tasks if task.node == node and (is_auditor or task.user == rights.user)]
         matching = [task for task in reversed(visible) if parameters.matches(task)]
@@ -117,17 +109,11 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         return task
 
     @app.get(f"{NODE_PATH}/tasks/{{upid}}/status")
-    def task_status(
-        parameters: Annotated[TaskParameters, Depends(TaskParameters.read)], rights: CallerRights, node: CalledNode
-    ) -> Data:
+    def task_status(parameters: Read[TaskParameters], rights: CallerRights, node: CalledNode) -> Data:
         return Data(serializers.task_status(get_task(parameters.upid, rights, node)))
 
     @app.get(f"{NODE_PATH}/tasks/{{upid}}/log")
-    def task_log(
-        parameters: Annotated[TaskLogParameters, Depends(TaskLogParameters.read)],
-        rights: CallerRights,
-        node: CalledNode,
-    ) -> Data:
+    def task_log(parameters: Read[TaskLogParameters], rights: CallerRights, node: CalledNode) -> Data:
         log = get_task(parameters.upid, rights, node).log or ("no content",)
         lines = [{"n": number, "t": line} for number, line in enumerate(log, start=1)]
         return Data(lines[: parameters.limit or None])

@@ -7,9 +7,9 @@ them: a mapping from index to value.
 import re
 from collections.abc import Callable
 from json import JSONDecodeError
-from typing import Annotated, Any, Self
+from typing import TYPE_CHECKING, Annotated, Any, Self, TypeVar
 
-from fastapi import Request
+from fastapi import Depends, Request
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 from pydantic_core import ErrorDetails
 
@@ -53,6 +53,18 @@ class Parameters(BaseModel):
         if errors:
             raise parameter_error(errors)
         return parameters
+
+
+if TYPE_CHECKING:
+    Model = TypeVar("Model", bound=Parameters)
+    Read = Annotated[Model, Depends]
+else:
+
+    class Read:
+        """An argument of the type `Read[Model]` gets the request's parameters from `Model.read`."""
+
+        def __class_getitem__(cls, model: type[Parameters]) -> object:
+            return Read[model]
 
 
 async def read_values(request: Request) -> dict[str, Any]:

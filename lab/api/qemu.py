@@ -6,7 +6,7 @@ parameters.
 
 from typing import Annotated
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 from pydantic import Field
 
 from lab.api import agent, serializers
@@ -20,6 +20,7 @@ from lab.api.parameters import (
     NodeName,
     NodeParameters,
     PoolName,
+    Read,
     SnapshotParameters,
     StorageName,
     Vmid,
@@ -31,10 +32,14 @@ from lab.api.rights import CalledNode, CallerName, CallerRights, Rights
 from lab.api.routes import NODE_PATH, SNAPSHOT_PATH, VM_PATH
 from lab.pve import host_shutdown, vmconfig
 from lab.pve.cluster import Cluster
+from lab.pve.configuration import Configuration
+from lab.pve.creation import Creation
 from lab.pve.errors import PveError, parameter_error
 from lab.pve.ha_config import to_sid
 from lab.pve.ha_manager import HaManager
 from lab.pve.hypervisor import EmulatedHypervisor
+from lab.pve.power import Power
+from lab.pve.snapshots import Snapshots
 from lab.pve.storage import DISK_STORAGE
 
 
@@ -111,22 +116,20 @@ class StopAllParameters(NodeParameters):
     timeout_s: Annotated[int, Field(ge=0, le=7200)] = Field(default=host_shutdown.TIMEOUT_S, alias="timeout")
 
 
-def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor, cluster: Cluster | None = None) -> None:
+def add_calls(app: FastAPI, cluster: Cluster) -> None:
     """Add these calls to `app`."""
-    ha = (cluster or Cluster(hypervisor)).ha
+    hypervisor, ha = cluster.hypervisor, cluster.ha
     _add_status_calls(app, hypervisor, ha)
     _add_create_and_delete_calls(app, hypervisor, ha)
     _add_config_calls(app, hypervisor)
-    _add_power_calls(app, hypervisor, ha)
+    _add_power_calls(app, Power(hypervisor), ha)
     _add_snapshot_calls(app, hypervisor)
     agent.add_calls(app, hypervisor)
 
 
 def _add_status_calls(app: FastAPI, hypervisor: EmulatedHypervisor, ha: HaManager) -> None:
     @app.get(f"{NODE_PATH}/qemu")
-    def vms(
-        parameters: Annotated[VmListParameters, Depends(VmListParameters.read)], rights: CallerRights, node: CalledNode
-    ) -> Data:
+    def vms(parameters: Read[VmListParameters], rights: CallerRights, node: CalledNode) -> Data:
         return Data(
             [
                 serializers.vm_list_item(machine, hypervisor.status(machine), full=parameters.full)
@@ -136,30 +139,27 @@ def _add_status_calls(app: FastAPI, hypervisor: EmulatedHypervisor, ha: HaManage
         )
 
     @app.get(f"{VM_PATH}/status/current")
-    def current(parameters: Annotated[VmParameters, Depends(VmParameters.read)]) -> Data:
+    def current(parameters: Read[VmParameters]) -> Data:
         machine = hypervisor.inventory.get(parameters.vmid)
         status = hypervisor.status(machine)
         return Data(serializers.vm_status(machine, status, ha.is_managed(machine.vmid), ha.get_state(machine.vmid)))
 
 
 def _add_create_and_delete_calls(app: FastAPI, hypervisor: EmulatedHypervisor, ha: HaManager) -> None:
+    creation = Creation(hypervisor)
+
     @app.post(f"{NODE_PATH}/qemu")
-    def create(
-        parameters: Annotated[CreateParameters, Depends(CreateParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-        node: CalledNode,
-    ) -> Data:
+    def create(parameters: Read[CreateParameters], caller: CallerName, rights: CallerRights, node: CalledNode) -> Data:
         hypervisor.check_pool(parameters.pool)
         rights.check_new(parameters.vmid, parameters.options(), parameters.pool)
         if parameters.archive is not None:
             return Data(_restore(hypervisor, parameters, parameters.archive, caller, rights, node))
         if "unique" in parameters.model_fields_set:
             raise parameter_error({"archive": "missing property required by 'unique'"})
-        return Data(hypervisor.create(parameters.vmid, parameters.options(), caller, parameters.pool, node))
+        return Data(creation.create(parameters.vmid, parameters.options(), caller, parameters.pool, node))
 
     @app.delete(VM_PATH)
-    def destroy(parameters: Annotated[DestroyParameters, Depends(DestroyParameters.read)], caller: CallerName) -> Data:
+    def destroy(parameters: Read[DestroyParameters], caller: CallerName) -> Data:
         vmid, sid = parameters.vmid, to_sid(parameters.vmid)
         if sid in ha.config.read("resources") and not parameters.purge:
             raise PveError(500, f"unable to remove VM {vmid} - used in HA resources and purge parameter not set.")
@@ -169,14 +169,10 @@ def _add_create_and_delete_calls(app: FastAPI, hypervisor: EmulatedHypervisor, h
             if sid in ha.config.read("resources"):
                 ha.config.delete("resources", sid, purge=True)
 
-        return Data(hypervisor.destroy(vmid, caller, purge if parameters.purge else None))
+        return Data(creation.destroy(vmid, caller, purge if parameters.purge else None))
 
     @app.post(f"{VM_PATH}/clone")
-    def clone(
-        parameters: Annotated[CloneParameters, Depends(CloneParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-    ) -> Data:
+    def clone(parameters: Read[CloneParameters], caller: CallerName, rights: CallerRights) -> Data:
         hypervisor.check_pool(parameters.pool)
         source = hypervisor.inventory.get(parameters.vmid)
         for net in vmconfig.nets(source.config).values():
@@ -192,7 +188,7 @@ def _add_create_and_delete_calls(app: FastAPI, hypervisor: EmulatedHypervisor, h
                 raise PveError(500, "parameter 'storage' not allowed for linked clones")
         if parameters.format is not None and not full:
             raise PveError(500, "parameter 'format' not allowed for linked clones")
-        upid = hypervisor.clone(
+        upid = creation.clone(
             parameters.vmid,
             parameters.newid,
             name=parameters.name,
@@ -207,12 +203,8 @@ def _add_create_and_delete_calls(app: FastAPI, hypervisor: EmulatedHypervisor, h
         return Data(upid)
 
     @app.post(f"{VM_PATH}/template")
-    def template(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
-        return Data(hypervisor.make_template(parameters.vmid, caller))
-
-    @app.put(f"{VM_PATH}/resize")
-    def resize(parameters: Annotated[ResizeParameters, Depends(ResizeParameters.read)], caller: CallerName) -> Data:
-        return Data(hypervisor.resize(parameters.vmid, parameters.disk, parameters.size, caller))
+    def template(parameters: Read[VmParameters], caller: CallerName) -> Data:
+        return Data(creation.make_template(parameters.vmid, caller))
 
 
 def _restore(
@@ -226,7 +218,7 @@ def _restore(
     hypervisor.storage.check_accepts_disks(parameters.storage or DISK_STORAGE)
     rights.require(f"/storage/{parameters.storage or DISK_STORAGE}", "Datastore.AllocateSpace")
     rights.require_volume(hypervisor.storage.volume(archive))
-    return hypervisor.restore(
+    return Creation(hypervisor).restore(
         parameters.vmid,
         archive,
         parameters.options(),
@@ -239,8 +231,10 @@ def _restore(
 
 
 def _add_config_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
+    configuration = Configuration(hypervisor)
+
     @app.get(f"{VM_PATH}/config")
-    def config(parameters: Annotated[ConfigParameters, Depends(ConfigParameters.read)]) -> Data:
+    def config(parameters: Read[ConfigParameters]) -> Data:
         machine = hypervisor.inventory.get(parameters.vmid)
         return Data(
             serializers.vm_config(machine.current_config if parameters.current else machine.next_config, machine.digest)
@@ -257,112 +251,92 @@ def _add_config_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
             raise PveError(500, "no options specified")
 
     @app.put(f"{VM_PATH}/config")
-    def update(parameters: Annotated[UpdateParameters, Depends(UpdateParameters.read)], rights: CallerRights) -> Data:
+    def update(parameters: Read[UpdateParameters], rights: CallerRights) -> Data:
         check_update(parameters, rights)
-        hypervisor.configure(
-            parameters.vmid,
-            parameters.options(),
-            deletes=parameters.deletes,
-            digest=parameters.digest,
+        configuration.configure(
+            parameters.vmid, parameters.options(), deletes=parameters.deletes, digest=parameters.digest
         )
         return Data()
 
     @app.post(f"{VM_PATH}/config")
-    def update_task(
-        parameters: Annotated[UpdateParameters, Depends(UpdateParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-    ) -> Data:
+    def update_task(parameters: Read[UpdateParameters], caller: CallerName, rights: CallerRights) -> Data:
         check_update(parameters, rights)
-        upid = hypervisor.configure_task(
-            parameters.vmid,
-            parameters.options(),
-            deletes=parameters.deletes,
-            digest=parameters.digest,
-            user=caller,
+        upid = configuration.configure_task(
+            parameters.vmid, parameters.options(), deletes=parameters.deletes, digest=parameters.digest, user=caller
         )
         return Data(upid)
 
+    @app.put(f"{VM_PATH}/resize")
+    def resize(parameters: Read[ResizeParameters], caller: CallerName) -> Data:
+        return Data(configuration.resize(parameters.vmid, parameters.disk, parameters.size, caller))
+
     @app.get(f"{VM_PATH}/pending")
-    def pending(parameters: Annotated[VmParameters, Depends(VmParameters.read)]) -> Data:
+    def pending(parameters: Read[VmParameters]) -> Data:
         return Data(serializers.pending(hypervisor.inventory.get(parameters.vmid)))
 
     @app.get(f"{VM_PATH}/cloudinit")
-    def cloud_init(parameters: Annotated[VmParameters, Depends(VmParameters.read)]) -> Data:
+    def cloud_init(parameters: Read[VmParameters]) -> Data:
         return Data(serializers.cloud_init(hypervisor.inventory.get(parameters.vmid)))
 
 
-def _add_power_calls(app: FastAPI, hypervisor: EmulatedHypervisor, ha: HaManager) -> None:
+def _add_power_calls(app: FastAPI, power: Power, ha: HaManager) -> None:
     @app.post(f"{NODE_PATH}/stopall")
     def stop_all(
-        parameters: Annotated[StopAllParameters, Depends(StopAllParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-        node: CalledNode,
+        parameters: Read[StopAllParameters], caller: CallerName, rights: CallerRights, node: CalledNode
     ) -> Data:
         rights.require("/", "VM.PowerMgmt")
         limits = parameters.timeout_s, parameters.max_workers
-        return Data(hypervisor.stop_all(lambda vm: not ha.is_managed(vm.vmid), caller, node, *limits))
+        return Data(power.stop_all(lambda vm: not ha.is_managed(vm.vmid), caller, node, *limits))
 
     @app.post(f"{VM_PATH}/status/start")
-    def start(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
+    def start(parameters: Read[VmParameters], caller: CallerName) -> Data:
         if ha.is_managed(parameters.vmid):
             return Data(ha.request_power(parameters.vmid, "started", caller))
-        return Data(hypervisor.start(parameters.vmid, caller))
+        return Data(power.start(parameters.vmid, caller))
 
     @app.post(f"{VM_PATH}/status/stop")
-    def stop(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
+    def stop(parameters: Read[VmParameters], caller: CallerName) -> Data:
         if ha.is_managed(parameters.vmid):
             return Data(ha.request_power(parameters.vmid, "stopped", caller, timeout_s=0))
-        return Data(hypervisor.stop(parameters.vmid, caller))
+        return Data(power.stop(parameters.vmid, caller))
 
     @app.post(f"{VM_PATH}/status/shutdown")
-    def shutdown(
-        parameters: Annotated[ShutdownParameters, Depends(ShutdownParameters.read)], caller: CallerName
-    ) -> Data:
+    def shutdown(parameters: Read[ShutdownParameters], caller: CallerName) -> Data:
         if ha.is_managed(parameters.vmid):
             return Data(ha.request_power(parameters.vmid, "stopped", caller, parameters.timeout))
-        return Data(hypervisor.shutdown(parameters.vmid, parameters.timeout, parameters.force_stop, caller))
+        return Data(power.shutdown(parameters.vmid, parameters.timeout, parameters.force_stop, caller))
 
     @app.post(f"{VM_PATH}/status/reboot")
-    def reboot(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
-        return Data(hypervisor.reboot(parameters.vmid, caller))
+    def reboot(parameters: Read[VmParameters], caller: CallerName) -> Data:
+        return Data(power.reboot(parameters.vmid, caller))
 
     @app.post(f"{VM_PATH}/status/reset")
-    def reset(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
-        return Data(hypervisor.reset(parameters.vmid, caller))
+    def reset(parameters: Read[VmParameters], caller: CallerName) -> Data:
+        return Data(power.reset(parameters.vmid, caller))
 
     @app.post(f"{VM_PATH}/status/suspend")
-    def suspend(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
-        return Data(hypervisor.suspend(parameters.vmid, caller))
+    def suspend(parameters: Read[VmParameters], caller: CallerName) -> Data:
+        return Data(power.suspend(parameters.vmid, caller))
 
     @app.post(f"{VM_PATH}/status/resume")
-    def resume(parameters: Annotated[VmParameters, Depends(VmParameters.read)], caller: CallerName) -> Data:
-        return Data(hypervisor.resume(parameters.vmid, caller))
+    def resume(parameters: Read[VmParameters], caller: CallerName) -> Data:
+        return Data(power.resume(parameters.vmid, caller))
 
 
 def _add_snapshot_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
     @app.get(f"{VM_PATH}/snapshot")
-    def snapshots(parameters: Annotated[VmParameters, Depends(VmParameters.read)]) -> Data:
+    def snapshots(parameters: Read[VmParameters]) -> Data:
         machine = hypervisor.inventory.get(parameters.vmid)
         return Data(serializers.snapshots(machine, hypervisor.status(machine).state != "stopped"))
 
     @app.post(f"{VM_PATH}/snapshot")
-    def snapshot(
-        parameters: Annotated[SnapshotParameters, Depends(SnapshotParameters.read)],
-        caller: CallerName,
-    ) -> Data:
-        return Data(hypervisor.snapshot(parameters.vmid, parameters.snapname, caller))
+    def snapshot(parameters: Read[SnapshotParameters], caller: CallerName) -> Data:
+        return Data(Snapshots(hypervisor).take(parameters.vmid, parameters.snapname, caller))
 
     @app.delete(SNAPSHOT_PATH)
-    def delete_snapshot(
-        parameters: Annotated[SnapshotParameters, Depends(SnapshotParameters.read)],
-        caller: CallerName,
-    ) -> Data:
-        return Data(hypervisor.delete_snapshot(parameters.vmid, parameters.snapname, caller))
+    def delete_snapshot(parameters: Read[SnapshotParameters], caller: CallerName) -> Data:
+        return Data(Snapshots(hypervisor).delete(parameters.vmid, parameters.snapname, caller))
 
     @app.post(f"{SNAPSHOT_PATH}/rollback")
-    def rollback(
-        parameters: Annotated[SnapshotParameters, Depends(SnapshotParameters.read)], caller: CallerName
-    ) -> Data:
-        return Data(hypervisor.rollback(parameters.vmid, parameters.snapname, caller))
+    def rollback(parameters: Read[SnapshotParameters], caller: CallerName) -> Data:
+        return Data(Snapshots(hypervisor).roll_back(parameters.vmid, parameters.snapname, caller))

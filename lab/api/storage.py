@@ -6,17 +6,18 @@
 import re
 from typing import Annotated
 
-from fastapi import Depends, FastAPI
+from fastapi import FastAPI
 from pydantic import Field
 
 from lab.api import serializers
-from lab.api.parameters import NodeParameters, Parameters, StorageParameters, one_of
+from lab.api.parameters import NodeParameters, Parameters, Read, StorageParameters, one_of
 from lab.api.responses import Data
 from lab.api.rights import READ_STORAGE, CalledNode, CallerName, CallerRights
 from lab.api.routes import API_PATH, NODE_PATH, STORAGE_PATH
 from lab.pve.errors import parameter_error
 from lab.pve.hypervisor import EmulatedHypervisor
 from lab.pve.storage import DownloadRequest
+from lab.pve.tasks import Log
 
 
 class ContentParameters(StorageParameters):
@@ -58,7 +59,7 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
     storage = hypervisor.storage
 
     @app.get(f"{NODE_PATH}/storage")
-    def storages(_: Annotated[NodeParameters, Depends(NodeParameters.read)], rights: CallerRights) -> Data:
+    def storages(_: Read[NodeParameters], rights: CallerRights) -> Data:
         usage = storage.usage()
         return Data(
             [
@@ -69,7 +70,7 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         )
 
     @app.get(f"{API_PATH}/storage")
-    def configurations(_: Annotated[Parameters, Depends(Parameters.read)], rights: CallerRights) -> Data:
+    def configurations(_: Read[Parameters], rights: CallerRights) -> Data:
         return Data(
             [
                 serializers.storage_config(definition)
@@ -79,17 +80,13 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         )
 
     @app.get(f"{STORAGE_PATH}/status")
-    def status(parameters: Annotated[StorageParameters, Depends(StorageParameters.read)]) -> Data:
+    def status(parameters: Read[StorageParameters]) -> Data:
         name = parameters.storage
         row = serializers.storage_list_item(storage.get_definition(name), storage.usage(), storage.is_active(name))
         return Data({key: value for key, value in row.items() if key not in ("storage", "used_fraction")})
 
     @app.get(f"{STORAGE_PATH}/content")
-    def content(
-        parameters: Annotated[ContentParameters, Depends(ContentParameters.read)],
-        rights: CallerRights,
-        node: CalledNode,
-    ) -> Data:
+    def content(parameters: Read[ContentParameters], rights: CallerRights, node: CalledNode) -> Data:
         storage.check_active(parameters.storage)
         return Data(
             [
@@ -101,24 +98,23 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
 
     @app.delete(f"{STORAGE_PATH}/content/{{volume:path}}")
     def delete_volume(
-        parameters: Annotated[DeleteVolumeParameters, Depends(DeleteVolumeParameters.read)],
-        caller: CallerName,
-        rights: CallerRights,
-        node: CalledNode,
+        parameters: Read[DeleteVolumeParameters], caller: CallerName, rights: CallerRights, node: CalledNode
     ) -> Data:
         if backup := re.search(r":backup/vzdump-qemu-(\d+)-", parameters.volid):
             rights.require(f"/storage/{parameters.storage}", "Datastore.AllocateSpace")
             rights.require(f"/vms/{backup[1]}", "VM.Backup")
         else:
             rights.require(f"/storage/{parameters.storage}", "Datastore.Allocate")
-        return Data(hypervisor.remove_volume(parameters.volid, caller, node))
+        storage.check_removal(parameters.volid)
+
+        def work(log: Log) -> None:
+            storage.remove(parameters.volid, node)
+            log(f"Removed volume '{parameters.volid}'")
+
+        return Data(hypervisor.tasks.start("imgdel", f"@{parameters.storage}", caller, work, node))
 
     @app.post(f"{STORAGE_PATH}/download-url")
-    def download(
-        parameters: Annotated[DownloadParameters, Depends(DownloadParameters.read)],
-        caller: CallerName,
-        node: CalledNode,
-    ) -> Data:
+    def download(parameters: Read[DownloadParameters], caller: CallerName, node: CalledNode) -> Data:
         if (parameters.checksum is None) != (parameters.checksum_algorithm is None):
             names = ["checksum", "checksum-algorithm"]
             present, missing = names if parameters.checksum else reversed(names)
@@ -130,4 +126,9 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
             parameters.checksum,
             parameters.checksum_algorithm,
         )
-        return Data(hypervisor.download(parameters.storage, request, caller, node))
+        storage.check_download(parameters.storage, request)
+
+        def work(log: Log) -> None:
+            storage.download(request, log, parameters.storage, node)
+
+        return Data(hypervisor.tasks.start("download", request.filename, caller, work, node))

@@ -312,7 +312,7 @@ class Supervisor:
         )
         return Endpoints(
             cluster.hosts,
-            create_app(cluster.hypervisor, auth, cluster),
+            create_app(cluster, auth),
             redfish.create_app(cluster, (state / "bmc-password").read_text().strip(), with_quirks=True),
             (certificate, key),
             single_address=str(ADDRESS),

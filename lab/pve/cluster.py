@@ -12,6 +12,7 @@ from lab.pve.ha_manager import HaManager
 from lab.pve.hosts import NAMES, NODE, Host
 from lab.pve.hypervisor import RESOURCES_REFRESH_S, EmulatedHypervisor
 from lab.pve.migration import Migrations
+from lab.pve.power import Power
 
 # The releases whose API the lab implements; clients branch on them (PVE 9: HA rules instead of groups).
 VERSIONS = {"9.1": "9.1.3", "8.4": "8.4.14"}
@@ -52,7 +53,7 @@ class Cluster:
 
     def autostart(self, node: str | None = None) -> dict[int, str]:
         """Start the VMs with `onboot` of one host or of all, except those under HA; returns the exit statuses."""
-        return self.hypervisor.autostart(lambda vm: node in (None, vm.node) and not self.ha.is_managed(vm.vmid))
+        return Power(self.hypervisor).autostart(lambda vm: node in (None, vm.node) and not self.ha.is_managed(vm.vmid))
 
     def resize(self, count: int) -> None:
         """Have one host or three; guests go on running. Raises PveError if something would be lost."""

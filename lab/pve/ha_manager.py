@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 
 from lab.pve.errors import PveError
 from lab.pve.ha_config import HaConfig, to_sid, to_vmid
-from lab.pve.hypervisor import ROOT, SHUTDOWN_TIMEOUT_S, EmulatedHypervisor
+from lab.pve.hypervisor import ROOT, EmulatedHypervisor
 from lab.pve.migration import Migrations
+from lab.pve.power import SHUTDOWN_TIMEOUT_S, Power
 from lab.pve.tasks import Log
 
 ROUND_S = 10.0
@@ -287,17 +288,17 @@ class HaManager:
                 self._start_job(service, running)
 
     def _start_job(self, service: Service, running: bool) -> None:
-        vmid, hypervisor = service.vmid, self._hypervisor
+        vmid, power = service.vmid, Power(self._hypervisor)
         if service.state == "started" and running:
             service.succeeded, service.restarts = True, 0
         elif service.state == "started" and service.succeeded is not False:
-            service.succeeded, service.job = None, hypervisor.start(vmid, ROOT)
+            service.succeeded, service.job = None, power.start(vmid, ROOT)
         elif service.succeeded is not None:
             return
         elif service.state in MOVING:
             service.job = self._migrations.migrate(vmid, service.target, ROOT, with_local_disks=True, to_storage=None)
         elif service.state == "request_stop" and running:
             timeout_s = self._stop_timeouts_s.pop(vmid, SHUTDOWN_TIMEOUT_S)
-            service.job = hypervisor.shutdown(vmid, timeout_s, True, ROOT) if timeout_s else hypervisor.stop(vmid, ROOT)
+            service.job = power.shutdown(vmid, timeout_s, True, ROOT) if timeout_s else power.stop(vmid, ROOT)
         elif service.state == "request_stop":
             service.succeeded = True

@@ -78,6 +78,19 @@ class VmRecord:
         config = {key: value for key, value in self.config.items() if key != "lock"}
         return replace(self, config=config if lock is None else {**config, "lock": lock})
 
+    def without_snapshot(self, name: str) -> Self:
+        """The VM without a snapshot; the snapshot's children get its parent."""
+        parent = self.snapshots[name].get("parent")
+
+        def replace_parent(config: Config) -> Config:
+            if config.get("parent") != name:
+                return config
+            rest = {key: value for key, value in config.items() if key != "parent"}
+            return rest if parent is None else {**rest, "parent": parent}
+
+        snapshots = {key: replace_parent(saved) for key, saved in self.snapshots.items() if key != name}
+        return replace(self, config=replace_parent(self.config), snapshots=snapshots)
+
     def check_lock(self) -> None:
         """Raise PVE's error when the VM is locked."""
         if self.lock:

@@ -9,6 +9,7 @@ from lab.pve import storage, vmconfig
 from lab.pve.errors import PveError, parameter_error
 from lab.pve.hypervisor import EmulatedHypervisor
 from lab.pve.inventory import VmRecord, locked
+from lab.pve.operations import Operations
 from lab.pve.tasks import Log
 from lab.pve.vmconfig import Drive, Value
 
@@ -20,13 +21,11 @@ DOWNTIME_S = 0.1  # the default of `migrate_downtime`
 REMOVED_AT_RECOVERY = ("backup", "migrate", "clone", "rollback", "snapshot", "snapshot-delete")
 
 
-class Migrations:
+class Migrations(Operations):
     """Starts the tasks. `major_release` is that of Proxmox VE. Methods raise PveError."""
 
     def __init__(self, hypervisor: EmulatedHypervisor, major_release: int) -> None:
-        self._hypervisor = hypervisor
-        self._hosts = hypervisor.hosts
-        self._inventory = hypervisor.inventory
+        super().__init__(hypervisor)
         self._major_release = major_release
 
     def check(self, vmid: int, target: str, *, online: bool) -> None:
@@ -52,7 +51,7 @@ class Migrations:
                 raise PveError(500, "migration aborted") from error
             log("migration finished successfully")
 
-        return self._hypervisor.tasks.start("qmigrate", str(vmid), user, work)
+        return self._tasks.start("qmigrate", str(vmid), user, work)
 
     def move_config(self, vmid: int, target: str) -> None:
         """Give a VM that does not run to another host, as HA's recovery does: its local volumes stay where they are."""
@@ -77,13 +76,13 @@ class Migrations:
         def work(log: Log) -> None:
             with self._hypervisor.config_locks.hold(vmid):
                 machine, drive = self._check_move(vmid, key, target, file_format, delete)
-                self._hypervisor.storage.check_present(machine, drive)
+                self._storage.check_present(machine, drive)
                 log(f"create full clone of drive {key} ({drive.volume})")
                 volume = storage.rename_volume(drive.volume, vmid, target, file_format, base=machine.is_template)
                 # The lab keeps a disk's number, so the new volume can have the id of an unused one.
                 config = {name: value for name, value in machine.config.items() if value != volume}
                 moved = {key: replace(drive, volume=volume).text}
-                self._hypervisor.storage.allocate(vmconfig.drives(moved))
+                self._storage.allocate(vmconfig.drives(moved))
                 orphans = machine.orphans
                 if drive.is_cloudinit and drive.storage == storage.DISK_STORAGE and self._is_running(machine):
                     # QEMU does not know: it keeps the old volume open, and the new one is empty until the next start.
@@ -96,33 +95,29 @@ class Migrations:
                     config |= vmconfig.detached_volumes(config, moved, ())
                 self._inventory.put(replace(machine, config=config | moved, orphans=orphans))
 
-        return self._hypervisor.tasks.start("qmmove", str(vmid), user, work)
+        return self._tasks.start("qmmove", str(vmid), user, work)
 
     def _check_move(
         self, vmid: int, key: str, target: str, file_format: str | None, delete: bool
     ) -> tuple[VmRecord, Drive]:
-        machine = self._inventory.get(vmid)
-        machine.check_lock()
+        machine = self._get_unlocked(vmid)
         if key not in machine.config:
             raise PveError(500, f"disk '{key}' does not exist")
         drive = Drive.parse(str(machine.config[key]))
         if drive.storage == target and file_format in (None, storage.get_format(drive.volume)):
             raise PveError(500, "you can't move to the same storage with same format")
-        self._hypervisor.storage.check_exists(target)
-        self._hypervisor.storage.check_accepts_disks(target)
+        self._storage.check_exists(target)
+        self._storage.check_accepts_disks(target)
         if delete and _is_in_snapshot(machine, drive):
             raise PveError(500, "you can't move a disk with snapshots and delete the source")
         return machine, drive
-
-    def _is_running(self, machine: VmRecord) -> bool:
-        return self._hypervisor.status(machine).state != "stopped"
 
     def _move(self, machine: VmRecord, target: str, with_local_disks: bool, to_storage: str | None, log: Log) -> None:
         running = self._is_running(machine)
         self._check_reachable(machine.node, target)
         log(f"starting migration of VM {machine.vmid} to node '{target}' ({self._hosts.get(target).address})")
         for _, drive in vmconfig.drives(machine.config):
-            self._hypervisor.storage.check_active(drive.storage)
+            self._storage.check_active(drive.storage)
         local = self._scan_volumes(machine, running and not with_local_disks, running, log)
         moved: dict[str, Value] = {}
         for key, drive in local.items():
@@ -130,7 +125,7 @@ class Migrations:
             if drive.is_cloudinit and volume == drive.volume and target in machine.orphans and self._major_release > 8:
                 raise PveError(500, f"volume pve/vm-{machine.vmid}-cloudinit already exists")
             moved[key] = replace(drive, volume=volume).text
-        self._hypervisor.storage.allocate(vmconfig.drives(moved))
+        self._storage.allocate(vmconfig.drives(moved))
         if running:
             has_disks = any(not drive.is_cloudinit for drive in local.values())
             self._move_live(machine, target, MEMORY_COPY_S + has_disks * DISK_COPY_S, log)
@@ -160,7 +155,7 @@ class Migrations:
         return local
 
     def _move_live(self, machine: VmRecord, target: str, duration_s: float, log: Log) -> None:
-        driver, clock = self._hypervisor.driver, self._hosts.clock
+        driver, clock = self._driver, self._hosts.clock
         log("starting online/live migration")
         clock.wait(duration_s)
         self._check_reachable(machine.node, target)

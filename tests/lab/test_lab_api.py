@@ -630,7 +630,7 @@ def test_partially_written_file_is_ignored(lab: LabClient, tmp_path: Path) -> No
 def test_vms_with_onboot_start(lab: LabClient) -> None:
     for vmid in (101, 102, 103):
         lab.make_vm(vmid, onboot=int(vmid != 102))
-    assert lab.hypervisor.autostart() == {101: "OK", 103: "OK"}
+    assert lab.cluster.autostart() == {101: "OK", 103: "OK"}
 
 
 def test_stopping_lab_rejects_new_tasks(lab: LabClient) -> None:

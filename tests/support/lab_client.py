@@ -66,7 +66,7 @@ class LabClient:
             privileges={role.TOKEN: role.GRANTED},
             cluster_privileges={role.TOKEN: role.GRANTED_IN_CLUSTER},
         )
-        self.app: FastAPI = create_app(self.hypervisor, self.auth, self.cluster)
+        self.app: FastAPI = create_app(self.cluster, self.auth)
         self.headers = {"Authorization": f"PVEAPIToken={TOKEN}={SECRET}"}
 
     @contextmanager
