@@ -3,18 +3,15 @@
 restic's design documents describe the protocol (“REST Backend”). The server sees encrypted data only.
 """
 
-import argparse
 import re
-import socket
 from pathlib import Path
 
-import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import FileResponse, JSONResponse, Response
 from starlette.routing import Route
 
-from lab.daemon.web_server import WebServer
+from lab.daemon.web_server import serve_folder
 
 PORT = 8100
 TYPES = ("data", "keys", "locks", "snapshots", "index")
@@ -71,16 +68,5 @@ def create_app(folder: Path) -> Starlette:
     )
 
 
-def main() -> None:
-    """Serve on an inherited socket until a signal stops it."""
-    parser = argparse.ArgumentParser(prog="python -m lab.backups")
-    parser.add_argument("folder", type=Path)
-    parser.add_argument("fd", type=int)
-    arguments = parser.parse_args()
-    with socket.socket(fileno=arguments.fd) as listening:
-        config = uvicorn.Config(create_app(arguments.folder), log_level="warning", access_log=False)
-        WebServer(config).run(sockets=[listening])
-
-
 if __name__ == "__main__":
-    main()
+    serve_folder(create_app)

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from common.poll import poll
+from common.scripts import read_script
 from lab.daemon import network
 from lab.daemon.cgroup import Cgroup
 from lab.daemon.child import Child
@@ -55,20 +56,6 @@ EXPORT {{{{
     FSAL {{{{ Name = VFS; }}}}
     CLIENT {{{{ Protocols = 3; Access_Type = RW; {{settings}} }}}}
 }}}}
-"""
-# The arguments are the system's folder, the mounted disk, the configuration, and the folder with the guests' roots.
-# A new namespace has copies of those mounts, and a guest neither stops nor starts while its disk is mounted anywhere.
-BOOT = f"""set -e
-for root in "$4"/*; do ! mountpoint -q "$root" || umount --lazy "$root"; done
-mount --bind "$1" "$1"
-cd "$1"
-for folder in mnt run tmp var/lib/nfs; do mount -t tmpfs tmpfs $folder; done
-mkdir -p .{POOL} run/ganesha run/rpcbind var/lib/nfs/ganesha
-mount --bind "$2" .{POOL}
-mount --rbind /dev dev
-mount -t proc proc proc
-cp "$3" run/ganesha.conf
-exec chroot . sh -c 'rpcbind && exec ganesha.nfsd -F -L STDERR -f /run/ganesha.conf'
 """
 
 
@@ -178,7 +165,7 @@ class Nas:
         alone = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
         # It waits until it is in its cgroup, so that all its processes are.
         joined = f'until grep -q {self._cgroup.name}$ /proc/self/cgroup; do sleep 0.1; done; exec "$@"'
-        boot = ("sh", "-c", BOOT, "-", settings["system"], str(disk), str(config), str(self._roots))
+        boot = ("sh", "-c", read_script(__file__, "nas.sh", settings["system"], disk, POOL, config, self._roots))
         self._server = Child("nas", ["sh", "-c", joined, "-", *enter, *alone, *boot], adopt=self._adopt)
         self._server.start()
         self._writeback.enter_context(unsynced.writing_back(lambda: [disk]))

@@ -3,22 +3,19 @@
 The release differs from the image only in its version number. WordPress falls back to HTTP where HTTPS is refused.
 """
 
-import argparse
 import io
 import re
-import socket
 import zipfile
 from email.utils import formatdate
 from pathlib import Path
 from typing import Any
 
-import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from lab.daemon.web_server import WebServer
+from lab.daemon.web_server import serve_folder
 
 # WordPress downloads nothing from private or documentation addresses. This one is of the AS112 sink (RFC 7534); in the
 # lab's network, which has no route out, it is a local address.
@@ -41,7 +38,10 @@ def create_package(source: Path, version: str) -> bytes:
 
 
 def create_app(source: Path) -> Starlette:
-    """The service for the WordPress in `source`. Sites of other versions count as up to date."""
+    """The service for the WordPress in `source`. Sites of other versions count as up to date.
+
+    If the folder does not exist, nothing is offered.
+    """
     match = VERSION.search((source / VERSION_FILE).read_text()) if source.is_dir() else None
     outdated = match[1] if match else None
     release = f"{outdated}.1"  # four numbers, which no release of WordPress has
@@ -76,16 +76,5 @@ def create_app(source: Path) -> Starlette:
     )
 
 
-def main() -> None:
-    """Serve on an inherited socket until a signal stops it."""
-    parser = argparse.ArgumentParser(prog="python -m lab.wordpress_org")
-    parser.add_argument("source", type=Path, help="the image's WordPress; if it does not exist, nothing is offered")
-    parser.add_argument("fd", type=int)
-    arguments = parser.parse_args()
-    with socket.socket(fileno=arguments.fd) as listening:
-        config = uvicorn.Config(create_app(arguments.source), log_level="warning", access_log=False)
-        WebServer(config).run(sockets=[listening])
-
-
 if __name__ == "__main__":
-    main()
+    serve_folder(create_app)

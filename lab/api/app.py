@@ -89,5 +89,5 @@ def create_app(cluster: Cluster, auth: Auth) -> FastAPI:
     storage.add_calls(app, hypervisor)
     qemu.add_calls(app, cluster)
     migration.add_calls(app, cluster)
-    backup.add_calls(app, hypervisor)
+    backup.add_calls(app, cluster)
     return app

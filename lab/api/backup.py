@@ -16,8 +16,9 @@ from lab.api.responses import Data, to_pve_values
 from lab.api.rights import CalledNode, CallerName, CallerRights, Rights
 from lab.api.routes import CLUSTER_PATH, JOB_PATH, NODE_PATH
 from lab.pve import vmconfig
+from lab.pve.backups import Backups
+from lab.pve.cluster import Cluster
 from lab.pve.errors import parameter_error
-from lab.pve.hypervisor import EmulatedHypervisor
 from lab.pve.vmconfig import PropertyError
 
 KEEP = re.compile(r"keep-(all|last|hourly|daily|weekly|monthly|yearly)")
@@ -107,9 +108,9 @@ def _require_storage_privilege(rights: Rights, job: Mapping[str, Any]) -> None:
     rights.require(f"/storage/{job.get('storage', FILE_STORAGE)}", "Datastore.Allocate")
 
 
-def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
+def add_calls(app: FastAPI, cluster: Cluster) -> None:
     """Add these calls to `app`."""
-    jobs = hypervisor.backup_jobs
+    hypervisor, jobs = cluster.hypervisor, cluster.backup_jobs
 
     @app.get(f"{CLUSTER_PATH}/backup")
     def list_jobs(_: Read[Parameters]) -> Data:
@@ -162,4 +163,4 @@ def add_calls(app: FastAPI, hypervisor: EmulatedHypervisor) -> None:
         elsewhere = {machine.vmid for machine in hypervisor.inventory if machine.node != node}
         vmids = [vmid for vmid in vmids if vmid not in elsewhere]
         # Without a task, and without an error.
-        return Data(hypervisor.backups.back_up(vmids, storage, caller, check, node) if vmids else "OK")
+        return Data(Backups(hypervisor).back_up(vmids, storage, caller, check, node) if vmids else "OK")

@@ -11,6 +11,7 @@ from fastapi import FastAPI
 from common.poll import poll
 from lab.api import quirks
 from lab.api.server import create_server
+from lab.daemon import certificates
 from lab.pve.cluster import Wiring
 from lab.pve.hosts import Host, Hosts
 
@@ -68,7 +69,7 @@ class Endpoints(Wiring):
     def _start(self, app: FastAPI, address: str, port: int) -> None:
         tls = self._tls
         if self._with_quirks and any((host.name, host.bmc_address) == (quirks.HOST, address) for host in self._hosts):
-            tls = quirks.ensure_factory_certificate(tls[0].parent)
+            tls = certificates.ensure_factory_certificate(tls[0].parent)
         listening = socket.create_server((address, port))
         server = create_server(app, listening, *tls)  # it closes the socket when it stops
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listening]}, name=address, daemon=True)

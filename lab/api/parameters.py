@@ -64,7 +64,7 @@ else:
         """An argument of the type `Read[Model]` gets the request's parameters from `Model.read`."""
 
         def __class_getitem__(cls, model: type[Parameters]) -> object:
-            return Read[model]
+            return Annotated[model, Depends(model.read)]
 
 
 async def read_values(request: Request) -> dict[str, Any]:

@@ -120,7 +120,7 @@ def add_calls(app: FastAPI, cluster: Cluster) -> None:
     """Add these calls to `app`."""
     hypervisor, ha = cluster.hypervisor, cluster.ha
     _add_status_calls(app, hypervisor, ha)
-    _add_create_and_delete_calls(app, hypervisor, ha)
+    _add_create_and_delete_calls(app, cluster)
     _add_config_calls(app, hypervisor)
     _add_power_calls(app, Power(hypervisor), ha)
     _add_snapshot_calls(app, hypervisor)
@@ -145,8 +145,8 @@ def _add_status_calls(app: FastAPI, hypervisor: EmulatedHypervisor, ha: HaManage
         return Data(serializers.vm_status(machine, status, ha.is_managed(machine.vmid), ha.get_state(machine.vmid)))
 
 
-def _add_create_and_delete_calls(app: FastAPI, hypervisor: EmulatedHypervisor, ha: HaManager) -> None:
-    creation = Creation(hypervisor)
+def _add_create_and_delete_calls(app: FastAPI, cluster: Cluster) -> None:
+    hypervisor, ha, creation = cluster.hypervisor, cluster.ha, Creation(cluster.hypervisor)
 
     @app.post(f"{NODE_PATH}/qemu")
     def create(parameters: Read[CreateParameters], caller: CallerName, rights: CallerRights, node: CalledNode) -> Data:
@@ -165,7 +165,7 @@ def _add_create_and_delete_calls(app: FastAPI, hypervisor: EmulatedHypervisor, h
             raise PveError(500, f"unable to remove VM {vmid} - used in HA resources and purge parameter not set.")
 
         def purge() -> None:
-            hypervisor.backup_jobs.remove_vm(vmid)
+            cluster.backup_jobs.remove_vm(vmid)
             if sid in ha.config.read("resources"):
                 ha.config.delete("resources", sid, purge=True)
 

@@ -44,7 +44,7 @@ def down(delete: bool) -> None:
 
 def serve(content_directory: Path | None) -> None:
     """Run the daemon in this process; without a directory, build the mirror's content first."""
-    from lab.daemon.supervisor import Supervisor  # noqa: PLC0415 - needs the extra `lab`, which `up` checks for
+    from lab.daemon.supervisor import Supervisor  # noqa: PLC0415 - slow, and only the daemon needs it
 
     paths = Paths.default()
     with failing_on(LabBusyError, BuildError, OSError):

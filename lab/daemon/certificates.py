@@ -44,6 +44,15 @@ def ensure_certificate(state: Path, addresses: Sequence[str], *, as_pve: bool = 
     return certificate_path, key_path, ca_path
 
 
+def ensure_factory_certificate(state: Path) -> tuple[Path, Path]:
+    """The files of a certificate and its key; it is self-signed and names only `testhost`, like OpenBMC's."""
+    path, key_path = state / "bmc.pem", state / "bmc.key"
+    if not path.exists():
+        key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=testhost")
+        _write_pair(path, key_path, _builder(name, name, key.public_key(), CA_LIFE).sign(key, hashes.SHA256()), key)
+    return path, key_path
+
+
 def ensure_token(state: Path) -> str:
     """Return the API token's secret; creates it, in a file only root can read, if there is none."""
     state.mkdir(parents=True, exist_ok=True)
@@ -114,9 +123,10 @@ def _key_usage(*, is_ca: bool) -> x509.KeyUsage:
     )
 
 
-def _write_key(path: Path, key: ec.EllipticCurvePrivateKey) -> None:
+def _write_pair(path: Path, key_path: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> None:
     encoding, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
-    write_bytes(path, key.private_bytes(encoding, form, serialization.NoEncryption()), 0o600)
+    write_bytes(key_path, key.private_bytes(encoding, form, serialization.NoEncryption()), 0o600)
+    write_bytes(path, certificate.public_bytes(encoding))
 
 
 def _create_ca(path: Path, key_path: Path, *, key_usage: bool) -> None:
@@ -132,9 +142,7 @@ def _create_ca(path: Path, key_path: Path, *, key_usage: bool) -> None:
     )
     if key_usage:
         builder = builder.add_extension(_key_usage(is_ca=True), critical=True)
-    certificate = builder.sign(key, hashes.SHA256())
-    _write_key(key_path, key)
-    write_bytes(path, certificate.public_bytes(serialization.Encoding.PEM))
+    _write_pair(path, key_path, builder.sign(key, hashes.SHA256()), key)
 
 
 def _create_server_certificate(
@@ -154,5 +162,4 @@ def _create_server_certificate(
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
         .sign(ca_key, hashes.SHA256())
     )
-    _write_key(key_path, key)
-    write_bytes(path, certificate.public_bytes(serialization.Encoding.PEM))
+    _write_pair(path, key_path, certificate, key)

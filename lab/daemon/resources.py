@@ -112,10 +112,10 @@ def _directories(paths: Paths) -> tuple[Path, ...]:
 
 
 def _list_private_namespaces(pids: frozenset[int]) -> set[str]:
-    own = {os.readlink(f"/proc/self/ns/{kind}") for kind in ("net", "mnt")}
+    shared = {os.readlink(f"/proc/self/ns/{kind}") for kind in ("net", "mnt")}
     namespaces = set()
     for pid in pids:
         for kind in ("net", "mnt"):
             with suppress(FileNotFoundError, ProcessLookupError):
                 namespaces.add(os.readlink(f"/proc/{pid}/ns/{kind}"))
-    return namespaces - own
+    return namespaces - shared

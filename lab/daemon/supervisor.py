@@ -9,10 +9,10 @@ import signal
 import socket
 import sys
 import threading
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
-from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, cast
 
@@ -26,7 +26,7 @@ from lab import backups, edge, smtp, wordpress_org
 from lab.api import redfish
 from lab.api.app import create_app
 from lab.api.auth import Auth
-from lab.api.endpoints import API_STOP_TIMEOUT_S, Endpoints
+from lab.api.endpoints import Endpoints
 from lab.daemon import certificates, control, credentials, names, namespace, network, resources, sysctl
 from lab.daemon.cgroup import Cgroup, Membership
 from lab.daemon.child import Child
@@ -41,10 +41,9 @@ from lab.paths import Paths
 from lab.pve import by_hand, role
 from lab.pve.cluster import Cluster
 from lab.pve.driver import Driver, DriverError
-from lab.pve.hosts import create_hosts
+from lab.pve.hosts import SINGLE_ADDRESS, create_hosts
 from lab.pve.hypervisor import EmulatedHypervisor
 
-ADDRESS = IPv4Address("172.31.0.1")
 ADMINISTRATOR = "root@pam!haproof"  # used by the lab's own commands and by mutation tests
 API_PORT, MIRROR_PORT, REGISTRY_PORT = 8006, 80, 5000
 GUEST_SHUTDOWN_TIMEOUT_S = 15.0
@@ -110,8 +109,17 @@ def write_key_digests(packages: Path, path: Path) -> None:
     path.write_text("".join(f"{hashlib.sha256(key).hexdigest()}\n" for key in sorted(keys)))
 
 
-def _listen(port: int, address: str = str(ADDRESS)) -> socket.socket:
+def _listen(port: int, address: str = SINGLE_ADDRESS) -> socket.socket:
     return socket.create_server((address, port), backlog=128)
+
+
+def _describe_server(
+    name: str, module: str, arguments: Sequence[object], sockets: Sequence[socket.socket], realtime: bool = False
+) -> Child:
+    """A module of the lab that inherits `sockets`; their descriptors follow its arguments."""
+    descriptors = [listening.fileno() for listening in sockets]
+    argv = [sys.executable, "-m", module, *map(str, [*arguments, *descriptors])]
+    return Child(name, argv, descriptors, realtime=realtime)
 
 
 class Supervisor:
@@ -176,7 +184,7 @@ class Supervisor:
         credentials.ensure_secrets(paths.state)
         write_key_digests(self._content / "packages", paths.state / "package-keys.sha256")
         registry = paths.run / "registry.json"
-        config = registry_config(self._content / "registry", f"{ADDRESS}:{REGISTRY_PORT}", read_only=True)
+        config = registry_config(self._content / "registry", f"{SINGLE_ADDRESS}:{REGISTRY_PORT}", read_only=True)
         registry.write_text(json.dumps(config))  # the registry reads YAML, which includes JSON
         with (
             _listen(MIRROR_PORT) as mirror_socket,
@@ -190,10 +198,10 @@ class Supervisor:
                 cleanup.enter_context(_listen(edge.API_PORT, edge.ADDRESS)),
                 cleanup.enter_context(_listen(edge.TUNNEL_PORT, "0.0.0.0")),
             ]
-            edge_fds = [listening.fileno() for listening in edge_sockets]
             proxy = paths.run / "visitors.conf"
             proxy.write_text(TINYPROXY_CONFIG)
             mail = self._prepare_mail()
+            edge_arguments = ["serve", "--state", paths.state, "--maildir", mail.maildir, "--fds"]
             wordpress = store.builds(paths).folder / store.key(choice.find_wordpress(paths)) / "root/usr/src/wordpress"
             in_host_network = ["nsenter", f"--net=/proc/self/fd/{host_network}", "--"]
             arguments = ["--fd", str(mirror_socket.fileno()), "--content", str(self._content)]
@@ -217,42 +225,13 @@ class Supervisor:
                     descriptors=(visitors_network,),
                     realtime=True,
                 ),
-                Child(
-                    "backups",
-                    [sys.executable, "-m", "lab.backups", str(paths.state / "backups"), str(backups_socket.fileno())],
-                    descriptors=(backups_socket.fileno(),),
-                    realtime=True,
-                ),
+                _describe_server("backups", "lab.backups", [paths.state / "backups"], [backups_socket], realtime=True),
                 *(Child(name, argv) for name, argv in names.prepare(paths.run, paths.state).items()),
-                Child(
-                    "wordpress.org",
-                    [sys.executable, "-m", "lab.wordpress_org", str(wordpress), str(releases_socket.fileno())],
-                    descriptors=(releases_socket.fileno(),),
-                ),
+                _describe_server("wordpress.org", "lab.wordpress_org", [wordpress], [releases_socket]),
                 Child("mail", mail.argv),
-                Child(
-                    "smtp",
-                    [sys.executable, "-m", "lab.smtp", str(paths.state), str(mail.maildir), str(smtp_socket.fileno())],
-                    descriptors=(smtp_socket.fileno(),),
-                ),
+                _describe_server("smtp", "lab.smtp", [paths.state, mail.maildir], [smtp_socket]),
                 Child("registry", ["docker-registry", "serve", str(registry)]),
-                Child(
-                    "edge",
-                    [
-                        sys.executable,
-                        "-m",
-                        "lab.edge",
-                        "serve",
-                        "--state",
-                        str(paths.state),
-                        "--maildir",
-                        str(mail.maildir),
-                        "--fds",
-                        *map(str, edge_fds),
-                    ],
-                    descriptors=edge_fds,
-                    realtime=True,
-                ),
+                _describe_server("edge", "lab.edge", edge_arguments, edge_sockets, realtime=True),
             ]
             for child in children:
                 child.start()
@@ -296,13 +275,13 @@ class Supervisor:
         finally:
             self._log.info("stopping")
             hypervisor.close()
-            endpoints.close(API_STOP_TIMEOUT_S)
+            endpoints.close()
 
     def _create_endpoints(self, cluster: Cluster) -> Endpoints:
         """The servers of the API and the BMCs, with one certificate for all addresses that they can have."""
         state = self._paths.state
         addresses = [address for host in create_hosts() for address in (host.address, host.bmc_address)]
-        certificate, key, _ = certificates.ensure_certificate(state, [str(ADDRESS), *addresses], as_pve=True)
+        certificate, key, _ = certificates.ensure_certificate(state, [SINGLE_ADDRESS, *addresses], as_pve=True)
         secret = certificates.ensure_token(state)
         # ADMINISTRATOR has no entry in `privileges`: it has all of them.
         auth = Auth(
@@ -315,7 +294,7 @@ class Supervisor:
             create_app(cluster, auth),
             redfish.create_app(cluster, (state / "bmc-password").read_text().strip(), with_quirks=True),
             (certificate, key),
-            single_address=str(ADDRESS),
+            single_address=SINGLE_ADDRESS,
             api_port=API_PORT,
             bmc_port=redfish.PORT,
             with_quirks=True,

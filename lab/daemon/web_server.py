@@ -2,10 +2,13 @@
 
 import asyncio
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import uvicorn
+from starlette.applications import Starlette
 
 TICK_S = 1.0  # renews the header Date
 # Every client of TLS 1.3 has it. Some computers prefer P-384, which takes OpenSSL 3.0 four times as long, and in an
@@ -45,3 +48,11 @@ class WebServer(uvicorn.Server):
         self._wake_up = lambda: loop.call_soon_threadsafe(woken.cancel)
         while not await self.on_tick(0):
             await asyncio.wait([woken], timeout=TICK_S)
+
+
+def serve_folder(create_app: Callable[[Path], Starlette]) -> None:
+    """Run `python -m MODULE FOLDER FD`: serve the folder's application on the inherited socket until a signal."""
+    _, folder, descriptor = sys.argv
+    config = uvicorn.Config(create_app(Path(folder)), log_level="warning", access_log=False)
+    with socket.socket(fileno=int(descriptor)) as listening:
+        WebServer(config).run(sockets=[listening])

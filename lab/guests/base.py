@@ -315,12 +315,9 @@ class BaseDriver(ABC):
             raise DriverError(f"guest {vmid}: there is no snapshot {name}")
         return root_disk_copy
 
-    @contextmanager
-    def _lock(self, vmid: int) -> Iterator[None]:
+    def _lock(self, vmid: int) -> threading.RLock:
         with self._locks_guard:
-            lock = self._locks.setdefault(vmid, threading.RLock())
-        with lock:
-            yield
+            return self._locks.setdefault(vmid, threading.RLock())
 
     @contextmanager
     def _create_folder(self, vmid: int) -> Iterator[GuestFolder]:

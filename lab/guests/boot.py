@@ -1,10 +1,10 @@
 """Renders what a container boots with: a script that sets name, user and network, and LXC's configuration."""
 
-import shlex
 import signal
 from collections.abc import Mapping
 from pathlib import Path
 
+from common.scripts import read_script
 from lab.daemon.cgroup import Cgroup, list_hierarchies, to_cpu_shares
 from lab.daemon.network import NAME_SERVER
 from lab.guests import agent_port, cloudinit
@@ -57,51 +57,15 @@ def render_setup_script(spec: GuestSpec, first_boot: bool, ca_certificate: str =
 
     A clone is a new machine: its first boot replaces the machine id and the SSH host keys that it was copied with.
     """
-    user, name = shlex.quote(spec.user), shlex.quote(spec.name)
-    lines = [
-        "set -eu",
-        f"echo {name} > /etc/hostname",
-        "mkdir -p /etc/network /etc/sudoers.d",
-        # The image is built without dpkg's syncs, for speed. A machine has them, as Debian's image does.
-        "grep -rlx force-unsafe-io /etc/dpkg/dpkg.cfg.d | xargs -r sed -i /^force-unsafe-io$/d",
-        f"printf %s {shlex.quote(render_interfaces(spec.nics))} > /etc/network/interfaces",
-    ]
-    lines += [
-        "rm -f /etc/resolv.conf",
-        *(
-            f"echo nameserver {shlex.quote(server)} >> /etc/resolv.conf"
-            for server in spec.nameservers or DEFAULT_NAME_SERVERS
-        ),
-    ]
-    if ca_certificate:
-        # The same link as update-ca-certificates(8) creates, but that program would take a second of each boot.
-        lines += [
-            f"printf %s {shlex.quote(ca_certificate)} > {CA_CERTIFICATE}",
-            f"ln -sf {CA_CERTIFICATE} /etc/ssl/certs/haproof-lab.pem",
-        ]
+    settings = (spec.name, render_interfaces(spec.nics), ca_certificate, CA_CERTIFICATE)
+    parts = [read_script(__file__, "set_up_system.sh", *settings, *(spec.nameservers or DEFAULT_NAME_SERVERS))]
     if first_boot:
-        lines += [
-            ": > /etc/machine-id",
-            "rm -f /var/lib/dbus/machine-id /etc/ssh/ssh_host_*",
-        ]
-    lines += cloudinit.render_script(spec, first_boot)
-    lines += agent_port.render_script()
+        parts += [": > /etc/machine-id", "rm -f /var/lib/dbus/machine-id /etc/ssh/ssh_host_*"]
+    parts += [cloudinit.render_script(spec, first_boot), *agent_port.render_script()]
     if spec.authorized_keys:
-        keys = shlex.quote("\n".join(spec.authorized_keys) + "\n")
-        lines += [
-            f"id {user} || useradd --create-home --shell /bin/bash --password '*' {user}",
-            f"home=$(getent passwd {user} | cut -d: -f6)",
-            f'install -d -m 700 -o {user} -g "$(id -g {user})" "$home/.ssh"',
-            f'printf %s {keys} > "$home/.ssh/authorized_keys"',
-            'chmod 600 "$home/.ssh/authorized_keys"',
-            f'chown {user}: "$home/.ssh/authorized_keys"',
-        ]
-        if spec.password:
-            lines.append(f"usermod --password {shlex.quote(spec.password)} {user}")
-        if spec.user != "root":
-            sudoers = f"/etc/sudoers.d/90-{user}"
-            lines += [f"echo {user} 'ALL=(ALL) NOPASSWD:ALL' > {sudoers}", f"chmod 440 {sudoers}"]
-    return "\n".join(lines) + "\n"
+        keys = "".join(f"{key}\n" for key in spec.authorized_keys)
+        parts.append(read_script(__file__, "set_up_user.sh", spec.user, keys, spec.password))
+    return "\n".join(parts) + "\n"
 
 
 def render_lxc_config(

@@ -299,9 +299,8 @@ def find_disk_mounts(mountinfo: str) -> list[str]:
 
 def _read_lxc_errors(log: Path, lines: int = 3) -> str:
     """The first errors in LXC's log; later ones follow from them."""
-    if not log.exists():
-        return "lxc-start exited without an error message"
+    text = log.read_text(errors="replace") if log.exists() else ""
     # Other programs of LXC write to this log, too.
-    entries = (line.split(maxsplit=4) for line in log.read_text(errors="replace").splitlines())
+    entries = (line.split(maxsplit=4) for line in text.splitlines())
     errors = [words[4] for words in entries if words[0] == "lxc-start" and "ERROR" in words]
     return "; ".join(errors[:lines]) or "lxc-start exited without an error message"

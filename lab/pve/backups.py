@@ -14,18 +14,17 @@ from typing import Any
 
 from common.atomic_file import write_json
 from lab.pve import vmconfig
-from lab.pve.agent import GuestAgent
-from lab.pve.driver import Driver, DriverError
+from lab.pve.driver import DriverError
 from lab.pve.errors import PveError, parameter_error
-from lab.pve.inventory import ConfigLocks, Inventory, VmRecord, locked
-from lab.pve.storage import BACKUP_FORMAT, Storage
-from lab.pve.tasks import Log, Tasks
+from lab.pve.inventory import VmRecord, locked
+from lab.pve.operations import Operations
+from lab.pve.recovery import BACKUP_SNAPSHOT
+from lab.pve.storage import BACKUP_FORMAT
+from lab.pve.tasks import Log
 from lab.pve.vmconfig import Config
 
 Job = Mapping[str, Any]
 JOBS_FILE = "backup-jobs.json"  # in the lab's state directory
-LOCK = "backup"
-SNAPSHOT = "vzdump.tmp"  # no snapshot of a user has a dot in its name
 NOT_SAVED = ("lock", "parent", "unused")  # a backup has no options that start with these
 
 
@@ -86,24 +85,8 @@ class BackupJobs:
             write_json(self._file, jobs)
 
 
-class Backups:
-    """Makes backups, and reads the configurations in them."""
-
-    def __init__(
-        self,
-        driver: Driver,
-        inventory: Inventory,
-        agent: GuestAgent,
-        storage: Storage,
-        tasks: Tasks,
-        locks: ConfigLocks,
-    ) -> None:
-        self._driver = driver
-        self._inventory = inventory
-        self._agent = agent
-        self._storage = storage
-        self._tasks = tasks
-        self._locks = locks
+class Backups(Operations):
+    """Makes backups."""
 
     def back_up(
         self, vmids: Sequence[int], storage: str, user: str, check: Callable[[int], None], node: str | None = None
@@ -124,18 +107,6 @@ class Backups:
 
         return self._tasks.start("vzdump", str(vmids[0]) if len(vmids) == 1 else "", user, work, node)
 
-    def read_config(self, archive: Path) -> dict[str, Any]:
-        """The configuration of the VM in a backup."""
-        return dict(json.loads(_config_file(archive).read_text()))
-
-    def recover(self) -> None:
-        """Remove the locks and snapshots that a killed daemon left, as PVE does when its node boots."""
-        for machine in self._inventory:
-            if machine.lock == LOCK:
-                with suppress(DriverError):  # the copy may not exist
-                    self._driver.delete_snapshot(machine.vmid, SNAPSHOT)
-                self._inventory.put(machine.with_lock(None))
-
     def _try_backup(self, vmid: int, log: Log) -> bool:
         """Back up one VM; logs an error and returns False if that fails."""
         started_s = time.monotonic()
@@ -154,7 +125,7 @@ class Backups:
     def _back_up(self, vmid: int, log: Log) -> None:
         state = self._driver.status(vmid).state
         log(f"INFO: status = {'stopped' if state == 'stopped' else 'running'}")
-        with locked(self._inventory, self._locks, vmid, LOCK) as machine:
+        with locked(self._inventory, self._hypervisor.config_locks, vmid, "backup") as machine:
             log(f"INFO: VM Name: {machine.name}")
             for key, drive in vmconfig.drives(machine.config):
                 if drive.is_cloudinit:
@@ -170,13 +141,13 @@ class Backups:
             unfinished = archive.with_name(f"{archive.name}.dat")
             try:
                 self._copy_disks(machine, freezable=state == "running", log=log)
-                self._driver.save_snapshot(vmid, SNAPSHOT, unfinished)
+                self._driver.save_snapshot(vmid, BACKUP_SNAPSHOT, unfinished)
                 write_json(_config_file(archive), _select_saved(machine.config))
                 unfinished.replace(archive)
             finally:
                 unfinished.unlink(missing_ok=True)
                 with suppress(DriverError):  # the copy may not exist
-                    self._driver.delete_snapshot(vmid, SNAPSHOT)
+                    self._driver.delete_snapshot(vmid, BACKUP_SNAPSHOT)
             log(f"INFO: archive file size: {archive.stat().st_size // vmconfig.MIB}MB")
 
     def _copy_disks(self, machine: VmRecord, *, freezable: bool, log: Log) -> None:
@@ -184,7 +155,7 @@ class Backups:
         frozen = freezable and self._can_freeze(machine, log)
         if frozen:
             log("INFO: issuing guest-agent 'fs-freeze' command")
-        self._driver.snapshot(machine.vmid, SNAPSHOT)
+        self._driver.snapshot(machine.vmid, BACKUP_SNAPSHOT)
         if frozen:
             log("INFO: issuing guest-agent 'fs-thaw' command")
         log(f"INFO: started backup task '{uuid.uuid4()}'")
@@ -194,11 +165,16 @@ class Backups:
             log("INFO: skipping guest filesystem freeze - disabled in VM options")
             return False
         try:
-            self._agent.ping(machine.vmid)
+            self._hypervisor.agent.ping(machine.vmid)
         except PveError:
             log("INFO: skipping guest filesystem freeze - agent configured but not running?")
             return False
         return True
+
+
+def read_saved_config(archive: Path) -> dict[str, Any]:
+    """The configuration of the VM in a backup."""
+    return dict(json.loads(_config_file(archive).read_text()))
 
 
 def _config_file(archive: Path) -> Path:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from lab.pve import storage, vmconfig
+from lab.pve.backups import JOBS_FILE, BackupJobs
 from lab.pve.driver import DriverError
 from lab.pve.errors import PveError
 from lab.pve.ha_config import HA_FILE, HaConfig
@@ -45,6 +46,7 @@ class Cluster:
         self.major_release = int(release.partition(".")[0])
         self.migrations = Migrations(hypervisor, self.major_release)
         self.ha = HaManager(hypervisor, HaConfig(hypervisor.state / HA_FILE, self.hosts), self.migrations)
+        self.backup_jobs = BackupJobs(hypervisor.state / JOBS_FILE)
         self.wiring = Wiring()
         self.autostarts: dict[str, threading.Thread] = {}
         self._guard = threading.RLock()

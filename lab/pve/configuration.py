@@ -38,8 +38,7 @@ class Configuration(Operations):
                 self._driver.create_disk(vmid, image)
             for name in data_disks:
                 self._driver.create_data_disk(vmid, name)
-            running = self._is_running(machine)
-            change = reconfiguration.plan(machine, updates, deletes, running)
+            change = reconfiguration.plan(machine, updates, deletes, self._is_running(machine))
             for index, up in change.links_up.items():
                 self._driver.set_link(vmid, index, up)
             if change.cpu_units is not None:

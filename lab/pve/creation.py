@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from lab.pve import reconfiguration, recovery, storage, vmconfig
+from lab.pve.backups import read_saved_config
 from lab.pve.configuration import Configuration
 from lab.pve.driver import DriverError
 from lab.pve.errors import PveError
@@ -76,8 +77,7 @@ class Creation(Operations):
 
         The clone is on the source's host until the task ends, then on `target`. Raises PveError.
         """
-        source = self._inventory.get(vmid)
-        source.check_lock()
+        source = self._get_unlocked(vmid)
         node = self._hosts.get(target or source.node).name
         if node != source.node and to_storage == storage.DISK_STORAGE:
             raise PveError(500, f"can't clone to non-shared storage '{to_storage}'")
@@ -141,7 +141,7 @@ class Creation(Operations):
         def work(log: Log) -> None:
             try:
                 log(f"restore vma archive: zstd -q -d -c {path}")
-                saved = self._hypervisor.backups.read_config(path)
+                saved = read_saved_config(path)
                 self._driver.restore_disks(vmid, path)
             except (DriverError, OSError):
                 log("WARN: some or all disks were not completely restored.")
@@ -158,8 +158,7 @@ class Creation(Operations):
 
     def make_template(self, vmid: int, user: str) -> str:
         """Turn a stopped VM without snapshots into a template."""
-        machine = self._inventory.get(vmid)
-        machine.check_lock()
+        machine = self._get_unlocked(vmid)
         if machine.snapshots:
             raise PveError(500, "unable to create template, because VM contains snapshots")
         if machine.is_template:
@@ -180,7 +179,7 @@ class Creation(Operations):
 
     def destroy(self, vmid: int, user: str, purge: Callable[[], None] | None = None) -> str:
         """Remove a stopped VM, its disk and its snapshots; `purge` takes it out of other configurations."""
-        if self._hypervisor.status(self._inventory.get(vmid)).state != "stopped":
+        if self._is_running(self._inventory.get(vmid)):
             raise PveError(500, f"VM {vmid} is running - destroy failed")
 
         def work(log: Log) -> None:

@@ -12,7 +12,6 @@ from ipaddress import IPv4Interface
 from lab.paths import Paths
 from lab.pve import recovery, vmconfig
 from lab.pve.agent import GuestAgent
-from lab.pve.backups import JOBS_FILE, BackupJobs, Backups
 from lab.pve.driver import Driver, DriverError, GuestStatus
 from lab.pve.errors import PveError
 from lab.pve.hosts import NODE, Hosts
@@ -71,10 +70,7 @@ class EmulatedHypervisor:
         self.refreshed_resources: Mapping[int, tuple[VmRecord, GuestStatus]] = {}
         self.driver = driver
         self.config_locks = ConfigLocks(lock_timeout_s)
-        self.backups = Backups(driver, self.inventory, self.agent, self.storage, self.tasks, self.config_locks)
-        self.backup_jobs = BackupJobs(paths.state / JOBS_FILE)
         self.closing = threading.Event()
-        self.backups.recover()
         recovery.recover(self.inventory, driver)
         self.refresh_resources()
 

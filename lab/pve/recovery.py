@@ -6,12 +6,18 @@ from dataclasses import replace
 from lab.pve.driver import Driver, DriverError
 from lab.pve.inventory import Inventory, VmRecord
 
+BACKUP_SNAPSHOT = "vzdump.tmp"  # no snapshot of a user has a dot in its name
+
 
 def recover(inventory: Inventory, driver: Driver) -> None:
     """Clean up VMs that a killed daemon left locked: delete half-made ones and finish rollbacks."""
     for machine in inventory:
         if machine.lock in ("create", "clone", "destroyed"):
             delete_unfinished(inventory, driver, machine.vmid)
+        elif machine.lock == "backup":  # as PVE does when its node boots
+            with suppress(DriverError):  # the copy may not exist
+                driver.delete_snapshot(machine.vmid, BACKUP_SNAPSHOT)
+            inventory.put(machine.with_lock(None))
         elif machine.lock == "migrate":
             inventory.put(machine.with_lock(None))
         for name, saved in machine.snapshots.items():

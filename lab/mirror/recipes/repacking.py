@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+from packaging.version import Version
+
 from lab.mirror import versions
 from lab.mirror.recipes import binaries, debs, helm, images
 from lab.mirror.recipes.binaries import GoPrograms
@@ -13,12 +15,12 @@ IMAGES = {image.name: image for image in images.IMAGES}
 KUBERNETES_PACKAGES = ("kubectl", "kubelet", "kubeadm")
 KUBERNETES_IMAGES = tuple(name for name in IMAGES if name.startswith("kube-"))
 # Upstream's packages of 1.32 and later do not depend on these (kubernetes/release, cmd/krel/templates/latest).
-DROPPED_IN, DROPPED_DEPENDENCIES = (1, 32), frozenset({"conntrack", "cri-tools", "ethtool", "iproute2"})
+DROPPED_IN, DROPPED_DEPENDENCIES = Version("1.32"), frozenset({"conntrack", "cri-tools", "ethtool", "iproute2"})
 
 
 def describe_kubernetes(version: str, released: str) -> GoPrograms:
     """The recipe that compiles this release from `modules/kubernetes-1.MINOR`."""
-    minor = version.split(".")[1]
+    minor = Version(version).minor
     ldflags = binaries.KUBERNETES.ldflags.replace(versions.KUBERNETES, version)
     ldflags = ldflags.replace(versions.KUBERNETES_DATE, released).replace("gitMinor=30", f"gitMinor={minor}")
     return replace(binaries.KUBERNETES, name=f"kubernetes-1.{minor}", ldflags=ldflags)
@@ -28,7 +30,7 @@ def repack(name: str, recipe: GoPrograms, version: str) -> Package:
     """The package `name`, with those of its programs that `recipe` has, and the dependencies of that version."""
     package = PACKAGES[name]
     programs = {path: (recipe.name, each) for path, (_, each) in package.programs.items() if each in recipe.programs}
-    if name in KUBERNETES_PACKAGES and tuple(map(int, version.split(".")[:2])) >= DROPPED_IN:
+    if name in KUBERNETES_PACKAGES and Version(version) >= DROPPED_IN:
         kept = tuple(each for each in package.depends if each.split()[0] not in DROPPED_DEPENDENCIES)
         package = replace(package, depends=kept)
     return replace(package, version=f"{version}-{versions.PACKAGE_REVISION}", programs=programs)

@@ -15,7 +15,6 @@ from pathlib import Path
 import httpx
 from tenacity import retry, retry_if_exception_type, stop_after_attempt, wait_fixed
 
-from environments.load import find_environment, load_environment
 from lab.mirror import versions
 from lab.mirror.command import run
 from lab.mirror.recipes.debs import REPOSITORY
@@ -188,6 +187,8 @@ class FetchedLicences:
 
 def pinned() -> dict[str, str]:
     """The manifests' digests in the lab's environment file, by file name."""
+    from environments.load import find_environment, load_environment  # noqa: PLC0415 - slow, and rarely needed
+
     environment = load_environment(find_environment("lab"))
     manifests = (environment.metallb.manifest, environment.kubernetes.cni.manifest)
     return {str(manifest.url).rpartition("/")[2]: manifest.sha256 for manifest in manifests}
