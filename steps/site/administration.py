@@ -22,7 +22,7 @@ from clients.wordpress import (
 )
 from common.verdict import NotTested
 from environments.model import Environment
-from provisioning.edge.forms import list_guards
+from provisioning.edge.forms import list_protecting_applications
 from provisioning.edge.publish import build_people_policy, build_suite_policy
 from steps.assertions import assert_no_failures, failure_unless
 from steps.site.wordpress import SiteEditor
@@ -149,7 +149,7 @@ def refused_outside(public: PublicHost, valid_logins: dict[str, dict[str, Any]])
 @then("the policies before the administration admit the declared addresses and nobody else")
 def admitted(account: Account, environment: Environment) -> None:
     """Reads the policies of all Access applications that protect the administration."""
-    applications = list_guards(account)
+    applications = list_protecting_applications(account)
     assert applications, f"no Access application protects {environment.public_side.public_host}"
     policies = {policy.id: policy for policy in account.policies().values()}
     token = account.service_token(f"{environment.tag} suite")
@@ -181,6 +181,6 @@ def session_duration(account: Account, environment: Environment) -> None:
             application.name: failure_unless(
                 application.session_duration == declared, f"expected {declared}, found {application.session_duration}"
             )
-            for application in list_guards(account)
+            for application in list_protecting_applications(account)
         }
     )
