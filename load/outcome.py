@@ -20,7 +20,7 @@ OBJECTIVE_MISSED, INVALID = 1, 3  # exit codes of results
 
 @contextmanager
 def exit_on(*error_types: type[Exception]) -> Iterator[None]:
-    """Leave these errors and Ctrl-C to `common.exits`."""
+    """Leave these errors to `common.exits`; raises CommandError for Ctrl-C."""
     try:
         with expecting(*error_types):
             yield

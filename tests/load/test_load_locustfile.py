@@ -305,7 +305,12 @@ def test_public_host_is_reached_with_its_address_its_ca_and_its_token(client, mo
     server.socket = context.wrap_socket(server.socket, server_side=True)
     monkeypatch.setenv("https_proxy", url(server))
     write_task("self.client.post('/login', data='a')", client=client)
-    access = {"resolve": {"shop.invalid": "127.0.0.1"}, "ca": ca.read_text(), "headers": {"Token": "t"}, "denial": ""}
+    access = {
+        "resolve": {"shop.invalid": "127.0.0.1"},
+        "ca": ca.read_text(),
+        "headers": {"Token": "t"},
+        "why_not_permitted": "",
+    }
     with run_server(server):
         summary = summarize_record(run_plan(f"https://shop.invalid:{server.server_port}/", **access))
     assert (summary.requests, summary.errors) == (5, {})
