@@ -10,8 +10,8 @@ import pytest
 from rich.console import Console
 
 from environments.permission import explain_denial
-from existing.cluster.session import AnySession, SiteSession
 from provisioning.actions.machines import MachinesCloned
+from provisioning.any_session import AnySession
 from provisioning.report import ProgressPrinter, create_prompt
 from provisioning.session import EXPECTED_ERRORS, Session, open_session
 
@@ -121,12 +121,12 @@ def target(pytestconfig: pytest.Config) -> Iterator[AnySession]:
                     session, read_only=bool(option.no_build or site) and not (permitted or option.restore_test)
                 )
                 held.enter_context(session.locked("certifying"))
-                if not (option.no_build or isinstance(session, SiteSession)):
+                if not (option.no_build or site):
                     # So far only output is not captured. A build may ask for consent, and needs the input as well.
                     capture.suspend_global_capture(in_=True)
                     console = Console(stderr=True)
                     ask = create_prompt(console, yes=option.yes or permitted)
-                    outcome = session.build(ProgressPrinter(console), ask=ask)
+                    outcome = session.require_built().build(ProgressPrinter(console), ask=ask)
                     cloned = outcome.changes[MachinesCloned.name]
                     pytestconfig.stash[IS_NEW] = len(cloned) == len(session.environment.machines)
             except EXPECTED_ERRORS as error:

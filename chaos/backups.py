@@ -1,7 +1,7 @@
 """Backups of machines, which lock a VM: a fault that has changed its configuration could not be undone meanwhile."""
 
 from clients.proxmox import OFFLINE
-from existing.cluster.session import AnySession
+from provisioning.any_session import AnySession
 
 BACKUP = "a backup could keep a fault in place"
 

@@ -19,7 +19,7 @@ from common.digests import list_digests
 from common.verdict import Verdict
 from environments.load import EnvironmentInvalid, find_environment
 from environments.text import FileUnreadable
-from existing.cluster.session import AnySession, SiteSession
+from provisioning.any_session import AnySession
 from results.names import VERDICT
 from results.redaction import Redactor
 
@@ -37,9 +37,9 @@ def read_file(env: str, redactor: Redactor) -> Setup:
 
 def read_versions(session: AnySession) -> dict[str, str]:
     """As in a certificate, within VERSIONS_TIMEOUT_S. The drill's result does not depend on them, so nothing fails."""
-    if isinstance(session, SiteSession):
-        return {session.facts.distribution: session.facts.version, "image of the site": session.facts.image}
-    futures = {name: background.start(read) for name, read in list_components(session).items()}
+    if session.discovered_versions:
+        return {**session.discovered_versions}
+    futures = {name: background.start(read) for name, read in list_components(session.require_built()).items()}
     done = wait(futures.values(), VERSIONS_TIMEOUT_S).done
     versions = {name: one.result() if one in done and not one.exception() else UNKNOWN for name, one in futures.items()}
     return versions | {name: metadata.version(name) for name in LIBRARIES}

@@ -34,8 +34,8 @@ from chaos.existing.report import format_machine_table
 from chaos.existing.runner import choose_run
 from chaos.faults.heal import heal_target
 from chaos.faults.healer import start_healer
-from chaos.faults.kinds import KINDS, get_kind
-from chaos.faults.selection import CANDIDATES, select_machines, suggest_names
+from chaos.faults.kinds import get_kind
+from chaos.faults.selection import select_machines, suggest_names
 from chaos.maintenance import MAINTENANCE, MaintenanceRun, plan_maintenance
 from chaos.own.drills import load_own_drills
 from chaos.planning import DrillNotStarted, describe_plan
@@ -46,13 +46,14 @@ from clients.local_state import EnvironmentLocked
 from common.errors import expecting
 from common.estimate import Durations, WorkEstimate
 from common.statusline import LINE
+from common.text import fill
 from common.verdict import Finding, NotTested, Verdict
 from environments.load import find_environment, is_existing_site, read_settings
 from environments.permission import explain_denial
-from existing.advice.text import wrap
-from existing.cluster.session import AnySession, SiteSession, open_site
+from existing.cluster.session import SiteSession, open_site
 from health.built import UNREACHABLE_ERRORS, TargetState
 from health.existing import SiteState
+from provisioning.any_session import AnySession
 from provisioning.session import Session, open_session
 from results.redaction import Redactor
 
@@ -68,12 +69,6 @@ def load_drills(env: str) -> Mapping[str, Drill]:
             groups = create_drill_groups(open_site(env))
             built_in = {drill.name: drill for group in groups.values() for drill in group.values()}
         return {**built_in, **{own.drill.name: own.drill for own in load_own_drills(env)}}
-
-
-def list_faults() -> None:
-    """List all faults, and the words that select their targets."""
-    sys.stdout.write("".join(f"{name}\n" for name in KINDS))
-    sys.stdout.write(f"\ntargets: a machine's name, or {', '.join(CANDIDATES)}\n")
 
 
 def run(
@@ -165,7 +160,7 @@ def _run_on_site(
             command = build_command("run", drill.name, env=env, chaos=chaos, seed=seed)
             if dry_run:
                 faults = plan_fault(session, drill, SiteState(session).roles(), seed)
-                plan = [wrap(line, "", "  ") for line in describe_fault(session, faults)]
+                plan = [fill(line, "", "  ") for line in describe_fault(session, faults)]
                 typer.echo("\n".join([*plan, f"Nothing was changed. To run it: {command}"]))
                 session.drilled.update(machine.name for machine in faults[0].machines)
                 return Finding(Verdict.PROVEN), None
@@ -321,7 +316,7 @@ def _keep_baseline(session: AnySession, folder: Path, tested: Setup, redactor: R
     try:
         versions = redactor.data(baseline.read_versions(session))
         for figure in baseline.keep(folder, tested.model_copy(update={"versions": versions})):
-            typer.echo(wrap(str(figure), "", "  "))
+            typer.echo(fill(str(figure), "", "  "))
     except OSError as error:
         sys.stderr.write(f"not compared with earlier runs: {error}\n")
 

@@ -8,8 +8,7 @@ from itertools import chain, cycle, islice
 
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, Drill, FaultStep
-from chaos.faults.journal import PendingHeal
-from chaos.faults.kinds import FaultKind, FaultTarget, get_kind
+from chaos.faults.kinds import FaultKind, FaultTarget, PendingHeal, get_kind
 from chaos.faults.selection import HOST, TargetUnavailable, select_machines
 from common.errors import CommandError
 from common.verdict import NotTested
@@ -18,7 +17,7 @@ from environments.placement import place_machines, select_arbitrators
 from environments.roles import Role
 from environments.target import Target
 from health.roles import RoleSnapshot
-from provisioning.session import Session
+from provisioning.any_session import AnySession
 from results.impact import MOMENTARY
 from results.services import VISITORS
 from results.timers import Timers
@@ -109,7 +108,7 @@ def count_rounds(drill: Drill, roles: RoleSnapshot) -> int:
     return max(1, len(roles.hosts)) if drill.steps[0].selector == HOST else len(roles.machines)
 
 
-def plan_rounds(session: Session, drill: Drill, roles: RoleSnapshot, seed: int) -> Sequence[Sequence[PlannedFault]]:
+def plan_rounds(session: AnySession, drill: Drill, roles: RoleSnapshot, seed: int) -> Sequence[Sequence[PlannedFault]]:
     """What each round of a drill does to which machines; raises NotTested if that is impossible or not permitted."""
     try:
         rounds = [select_targets(drill, roles, seed, number) for number in range(count_rounds(drill, roles))]

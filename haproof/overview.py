@@ -16,13 +16,12 @@ from certificate.output.junit import Case, render_cases
 from clients.kubeconfig import ClusterReader, ClusterUnreadable
 from common.errors import CommandError
 from common.folders import abbreviate_home
-from common.text import escape_line, limit_list
+from common.text import escape_line, fill, limit_list
 from common.verdict import Finding, Verdict
 from existing.advice.gate import DOWN, Gate
 from existing.advice.overview import Overview, survey_cluster
 from existing.advice.overview_output import NAMED_MAX, format_overview, write_overview_page
 from existing.advice.overview_record import record_overview
-from existing.advice.text import wrap
 from existing.cluster.machines import SiteUnclear
 from existing.cluster.session import DISCOVERY_TIMEOUT_S, MALFORMED, explain_malformed
 from results.prediction import OVERVIEW_FILE
@@ -141,4 +140,4 @@ def _write_junit(file: Path | None, cases: Sequence[Case]) -> None:
 
 
 def _wrap(error: str) -> str:
-    return wrap(escape_line(error), "", "  ")
+    return fill(escape_line(error), "", "  ")

@@ -1,9 +1,12 @@
 """Opens an environment: reads the file, starts its hypervisor if that has a provider, and checks its secrets."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from typing import ClassVar, NoReturn, Self
+
+from kubernetes.client import V1Pod
 
 from clients.kubernetes import Cluster
 from clients.local_state import EnvironmentLocked, State
@@ -14,9 +17,10 @@ from common.estimate import Durations
 from common.provider_interface import ProviderError, import_provider
 from common.statusline import LINE
 from environments.load import EnvironmentInvalid, find_environment, load_environment, require_files
-from environments.model import Environment
+from environments.model import Environment, Machine
 from provisioning.action import BuildFailed, NoConsent
 from provisioning.actions.ndb import NdbCluster
+from provisioning.actions.site import site_pods
 from provisioning.actions.sql_node import Database
 from provisioning.backup.rebuild import SiteSource, find_source
 from provisioning.bringup import create_actions
@@ -52,6 +56,8 @@ class Session:
     limit_s: float | None = None
     read_only: bool = False
     restored: SiteSource | None = None
+    drain_timeout_s: ClassVar[float] = 0.0
+    discovered_versions: ClassVar[Mapping[str, str]] = {}
 
     @property
     def shell(self) -> Shell:
@@ -78,6 +84,23 @@ class Session:
         """A client of its Proxmox VE API."""
         retry_policy = RetryPolicy(response_timeout_s=self.limit_s, retry_timeout_s=0) if self.limit_s else None
         return ProxmoxClient(self.environment.hypervisor, retry_policy, read_only=self.read_only)
+
+    @property
+    def writer(self) -> NoReturn:
+        """Raises ActionFailed."""
+        raise ActionFailed("a drain is only for existing sites; the drill `update` drains the nodes of other targets")
+
+    def list_drainable_nodes(self) -> tuple[()]:
+        """No fault drains a node of a built target."""
+        return ()
+
+    def require_built(self) -> Self:
+        """The session itself."""
+        return self
+
+    def list_replicas(self, machine: Machine) -> list[V1Pod]:
+        """The site's Pods on a machine; raises ApiException."""
+        return [pod for pod in site_pods(self.cluster) if pod.spec.node_name == machine.name]
 
     @contextmanager
     def locked(self, doing: str, *, writes: bool = True, force: bool = False) -> Iterator[bool]:

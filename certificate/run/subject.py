@@ -15,7 +15,8 @@ from clients.proxmox import HypervisorError, locate_machines
 from common.verdict import Verdict
 from environments.model import Environment
 from environments.secret import SecretMissing
-from existing.cluster.session import AnySession, SiteSession
+from existing.cluster.session import SiteSession
+from provisioning.any_session import AnySession
 from provisioning.session import Session
 
 
@@ -127,7 +128,7 @@ def create_subject(target: AnySession | None, promises_file: Path, outlook: Outl
         return Subject(promises_file)
     if isinstance(target, SiteSession):
         return SiteSubject(promises_file, target)
-    return BuiltSubject(promises_file, target, outlook)
+    return BuiltSubject(promises_file, target.require_built(), outlook)
 
 
 def _machines(target: Session) -> tuple[MachineRecord, ...]:

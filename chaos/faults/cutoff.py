@@ -4,30 +4,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from chaos.faults import scripts
-from chaos.faults.hosts import PERSON_TIMEOUT_S, await_last_response, explain_missing_person
+from chaos.faults.hosts import PERSON_TIMEOUT_S, await_last_response, explain_missing_person, instruct_person
 from chaos.faults.kinds import FaultKind, FaultTarget, ShellFault
 from clients.reachability import is_up
 from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, poll
+from common.scripts import read_script
 from environments.model import Machine
 from environments.site import SSH_PORT
 from environments.target import Target
-from existing.cluster.session import AnySession
+from provisioning.any_session import AnySession
 
 ADDRESS = "@ADDRESS@"  # of the machine
-# Family netdev sees ARP too: otherwise the machine would go on claiming a virtual address. nft applies all or nothing.
-RULES = f"""table netdev haproof {{
-chain in$n {{ type filter hook ingress device \\"$card\\" priority -500; policy drop;
-arp daddr ip {ADDRESS} accept; ip daddr {ADDRESS} tcp dport {SSH_PORT} accept; }}
-chain out$n {{ type filter hook egress device \\"$card\\" priority -500; policy drop;
-arp saddr ip {ADDRESS} accept; ip saddr {ADDRESS} tcp sport {SSH_PORT} accept; }}
-}}"""
-# The card with the machine's address, and other cards with an address; not the bridges and tunnels of Pods.
-CARDS = (
-    f'ip -o -4 address show scope global | awk \'$2 ~ /^(eth|en|bond|wl)/ || index($4, "{ADDRESS}/") == 1 '
-    "{ print $2 }' | sort -u"
-)
-PRINT_RULES = f'n=0; for card in $({CARDS}); do n=$((n + 1)); echo "{RULES}"; done'
+PRINT_RULES = read_script(__file__, "isolation_rules.sh", ADDRESS, SSH_PORT)  # nft applies all or nothing
 RECONNECT = "nft delete table netdev haproof 2>/dev/null || true"
 CAN_ISOLATE = (
     f"{scripts.NEEDS_NFT}; command -v systemd-run >/dev/null || echo 'it has no systemd'; "
@@ -62,10 +51,7 @@ class ManualFault(FaultKind):
 
     machine: str = ""
     takes_down: bool = field(default=True, kw_only=True)
-
-    def affected_machines(self, target: FaultTarget) -> tuple[Machine, ...]:
-        """Only the targeted machine."""
-        return (target.machine,)
+    needs_healing = True
 
     def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
         """No person would read the instructions, or the machine is silent already."""
@@ -75,8 +61,7 @@ class ManualFault(FaultKind):
 
     def instruct(self, environment: Target, *, healing: bool) -> str:
         """For the person."""
-        name = self.machine
-        return f"Plug {name} in again now, and switch it on." if healing else f"Pull the plug of {name} now."
+        return instruct_person(self.machine, healing=healing)
 
     def await_start(self, session: AnySession, targets: Sequence[FaultTarget]) -> float | None:
         """The moment when the machine last responded; raises ActionFailed."""

@@ -8,13 +8,13 @@ from http import HTTPStatus
 from chaos.faults.kinds import FaultKind, FaultTarget
 from chaos.faults.owner import Owner
 from clients.eviction import list_refusals, must_leave
-from clients.kubeconfig import ClusterReader, ClusterUnreadable, ClusterWriter, Item
+from clients.kubeconfig import ClusterUnreadable, ClusterWriter, Item
 from common.errors import ActionFailed
 from environments.model import Machine
 from environments.target import Target
 from existing.cluster.disruption import list_budgets, protects
 from existing.cluster.objects import ClusterObjects, get_name, get_namespace
-from existing.cluster.session import AnySession, SiteSession
+from provisioning.any_session import AnySession
 from results import impact
 
 MARK = "haproof/drain"  # annotation of a node that a drill has cordoned; no other node is ever uncordoned
@@ -26,15 +26,13 @@ REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 class DrainFault(FaultKind):
     """Cordons the node. The drill then calls `evict_pods` until it is empty, so that its guards can stop that."""
 
-    def affected_machines(self, target: FaultTarget) -> tuple[Machine, ...]:
-        """Only the targeted machine."""
-        return (target.machine,)
+    needs_healing = True
 
     def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
         """It is cordoned already, or a right is missing; raises ClusterUnreadable."""
-        if _read_node(session, machine).get("spec", {}).get("unschedulable"):
+        if session.writer.read(f"/api/v1/nodes/{machine.name}").get("spec", {}).get("unschedulable"):
             return "it is cordoned already"
-        reviews = (_connect(session).send("POST", REVIEWS, {"spec": {"resourceAttributes": one}}) for one in RIGHTS)
+        reviews = (session.writer.send("POST", REVIEWS, {"spec": {"resourceAttributes": one}}) for one in RIGHTS)
         is_allowed = all(review.get("status", {}).get("allowed") for review in reviews)
         return "" if is_allowed else "the kubeconfig's user needs the rights to patch nodes and to create pods/eviction"
 
@@ -42,8 +40,7 @@ class DrainFault(FaultKind):
         """Raises ActionFailed if somebody has cordoned the node since the plan."""
         if reason := self.unsupported_reason(session, target.machine):
             raise ActionFailed(f"{target.machine.name}: {reason}")
-        drain_s = session.site.chaos.drain_timeout_s if isinstance(session, SiteSession) else 0
-        owner = Owner.of_this_process(time.time() + drain_s + target.expires_s)
+        owner = Owner.of_this_process(time.time() + session.drain_timeout_s + target.expires_s)
         _cordon(session, target.machine, owner.model_dump_json(), is_cordoned=True)
 
     def heal(self, session: AnySession, machine: Machine) -> None:
@@ -66,9 +63,9 @@ class DrainFault(FaultKind):
 DRAIN = DrainFault(impact.DRAIN)
 
 
-def read_owners(cluster: ClusterReader) -> dict[str, Owner]:
+def read_owners(session: AnySession) -> dict[str, Owner]:
     """The nodes that drills have cordoned, each with its run; raises ClusterUnreadable."""
-    return {node["metadata"]["name"]: owner for node in cluster.list_all("nodes") if (owner := _get_owner(node))}
+    return {node["metadata"]["name"]: owner for node in session.list_drainable_nodes() if (owner := _get_owner(node))}
 
 
 def _get_owner(node: Item) -> Owner | None:
@@ -110,19 +107,9 @@ def _evict(cluster: ClusterWriter, objects: ClusterObjects, pod: Item) -> str:
     return f"the Pod {name} has not ended"
 
 
-def _connect(session: AnySession) -> ClusterWriter:
-    if not isinstance(session, SiteSession):
-        raise ActionFailed("a drain is only for existing sites; the drill `update` drains the nodes of other targets")
-    return session.writer
-
-
-def _read_node(session: AnySession, machine: Machine) -> Item:
-    return _connect(session).read(f"/api/v1/nodes/{machine.name}")
-
-
 def _find_node(session: AnySession, machine: Machine) -> Item:
     """A node that was deleted has no mark."""
-    cluster = _connect(session)
+    cluster = session.writer
     try:
         return cluster.read(f"/api/v1/nodes/{machine.name}")
     except ClusterUnreadable as error:
@@ -132,8 +119,5 @@ def _find_node(session: AnySession, machine: Machine) -> Item:
 
 
 def _cordon(session: AnySession, machine: Machine, mark: str | None, *, is_cordoned: bool) -> None:
-    patch = {
-        "metadata": {"annotations": {MARK: mark}},
-        "spec": {"unschedulable": is_cordoned},
-    }
-    _connect(session).send("PATCH", f"/api/v1/nodes/{machine.name}", patch)
+    patch = {"metadata": {"annotations": {MARK: mark}}, "spec": {"unschedulable": is_cordoned}}
+    session.writer.send("PATCH", f"/api/v1/nodes/{machine.name}", patch)

@@ -18,7 +18,8 @@ from chaos.faults.site import add_tagged_vms, adopt_cluster, follow_renamed_cont
 from clients.local_state import StateTooNew, base
 from common.errors import ActionFailed, describe_error
 from environments.load import EnvironmentInvalid, is_existing_site
-from existing.cluster.session import AnySession, SiteSession, open_site, recall_any
+from existing.cluster.session import SiteSession, open_site, recall_any
+from provisioning.any_session import AnySession
 
 UNKNOWN = "unknown whether a run on another computer has left a fault"
 
@@ -29,31 +30,30 @@ def heal_target(env: str, say: Callable[[str], None]) -> None:
     Raises HealFailed if one is left or may be left, EnvironmentLocked while a drill is at work, and the errors of
     `recall_any`.
     """
-    healing = _Healing(env, say)
     try:
-        opened = _open(env)
+        healing = _open(env, say)
     except (OSError, StateTooNew) as error:
+        failures = []
         with suppress(FileNotFoundError):  # a user without a home folder has no journal
-            healing.failures.append(f"unknown whether a journal in {base()} has a fault:\n  {describe_error(error)}")
+            failures.append(f"unknown whether a journal in {base()} has a fault:\n  {describe_error(error)}")
         with _using_empty_state():
-            healing.run(*_open(env))
+            _open(env, say).run(*failures)
     else:
-        healing.run(*opened)
+        healing.run()
 
 
-def _open(env: str) -> tuple[AnySession, EnvironmentInvalid | None]:
-    """The target, and why an existing site was not discovered: the fault itself may prevent that."""
+def _open(env: str, say: Callable[[str], None]) -> "_Healing":
     try:
         session, undiscovered = recall_any(env), None
     except EnvironmentInvalid as error:
         if not is_existing_site(env):
             raise
         session, undiscovered = open_undiscovered(env), error
-    if isinstance(session, SiteSession):
-        _ = session.reader  # it needs a folder in the state
-        # Each cluster has a journal of its own, so the faults are this one's, whichever is the recorded one.
-        session = add_tagged_vms(replace(session, mismatch=""))
-    return session, undiscovered
+    if not isinstance(session, SiteSession):
+        return _Healing(session, say)
+    _ = session.reader  # it needs a folder in the state
+    # Each cluster has a journal of its own, so the faults are this one's, whichever is the recorded one.
+    return _SiteHealing(add_tagged_vms(replace(session, mismatch="")), say, env=env, undiscovered=undiscovered)
 
 
 @contextmanager
@@ -70,32 +70,30 @@ def _using_empty_state() -> Iterator[None]:
 
 @dataclass
 class _Healing:
-    env: str
+    session: AnySession
     say: Callable[[str], None]
     failures: list[str] = field(default_factory=list)
     _lines: list[str] = field(default_factory=list)
     _marks: list[Mark] = field(default_factory=list)
     _has_journal: bool = False
 
-    def run(self, session: AnySession, undiscovered: EnvironmentInvalid | None) -> None:
-        """Machines come before drains, because the API of Kubernetes may need them."""
-        self._heal_journal(session)
-        self._heal_machines(session)
-        if isinstance(session, SiteSession):
-            self._heal_drains(session)
-        if undiscovered and not (self._marks or self._has_journal):
-            self.failures = [*(one for one in self.failures if not one.startswith(UNKNOWN)), str(undiscovered)]
+    def run(self, *failures: str) -> None:
+        """`failures` are those of opening the target."""
+        self.failures += failures
+        self._heal()
         if self.failures:
             raise HealFailed("\n".join(dict.fromkeys(self.failures)))
         require_ended(self._marks)
         if not self._lines:
             self.say(NOTHING)
 
+    def _heal(self) -> None:
+        self._heal_journal(self.session)
+        self.failures += self._heal_machines()
+
     def _heal_journal(self, session: AnySession) -> None:
         journal = Journal(session.state.journal_file)
         self._has_journal = bool(journal.list_pending())
-        if isinstance(session, SiteSession) and any(one.fault == DRAIN.name for one in journal.list_pending()):
-            session = follow_renamed_context(session)
         try:
             self._say_once(heal_now(session, partial(self._say_once, spare_stopped(session, journal))).splitlines())
         except HealFailed as error:
@@ -104,31 +102,14 @@ class _Healing:
             if journal.list_pending():
                 self.failures.append(f"If these faults no longer exist, delete {journal.file}")
 
-    def _heal_machines(self, session: AnySession) -> None:
+    def _heal_machines(self) -> list[str]:
+        """Returns the failures of healing."""
         try:
-            marks = read_marks(session)
+            self._marks = read_marks(self.session)
         except (ActionFailed, OSError) as error:
             self.failures.append(f"{UNKNOWN}:\n  {error}")
-            marks = error.marks if isinstance(error, MarksUnread) else []
-        self._marks += marks
-        failures = self._heal_marked(session, marks)
-        if failures and isinstance(session, SiteSession):
-            with suppress(EnvironmentInvalid, OSError):  # SSH needs an address, which may be unknown or outdated
-                if (present := add_tagged_vms(open_site(self.env))).facts.machines != session.facts.machines:
-                    failures = self._heal_marked(present, marks)
-        self.failures += failures
-
-    def _heal_drains(self, session: SiteSession) -> None:
-        marks = []
-        try:
-            session = follow_renamed_context(session)
-            if marks := read_drains(session):
-                self.failures += self._heal_marked(adopt_cluster(session), marks)
-                self._marks += marks
-        except OSError as error:
-            # After another fault, the API may still be starting. The drill of that fault has undone all drains first.
-            if marks or not (self._marks or self._has_journal):
-                self.failures.append(f"{UNKNOWN}:\n  {error}")
+            self._marks = error.marks if isinstance(error, MarksUnread) else []
+        return self._heal_marked(self.session, self._marks)
 
     def _heal_marked(self, session: AnySession, marks: list[Mark]) -> list[str]:
         """Returns the failures."""
@@ -143,3 +124,35 @@ class _Healing:
             if line not in (NOTHING, *self._lines):
                 self._lines.append(line)
                 self.say(line)
+
+
+@dataclass(kw_only=True)
+class _SiteHealing(_Healing):
+    session: SiteSession = field(kw_only=False)
+    env: str
+    undiscovered: EnvironmentInvalid | None  # why the site was not discovered: the fault itself may prevent that
+
+    def _heal(self) -> None:
+        """Machines come before drains, because the API of Kubernetes may need them."""
+        session = self.session
+        has_drain = any(one.fault == DRAIN.name for one in Journal(session.state.journal_file).list_pending())
+        self._heal_journal(follow_renamed_context(session) if has_drain else session)
+        if failures := self._heal_machines():
+            with suppress(EnvironmentInvalid, OSError):  # SSH needs an address, which may be unknown or outdated
+                if (present := add_tagged_vms(open_site(self.env))).facts.machines != session.facts.machines:
+                    failures = self._heal_marked(present, self._marks)
+        self.failures += failures
+        self._heal_drains()
+        if self.undiscovered and not (self._marks or self._has_journal):
+            self.failures = [*(one for one in self.failures if not one.startswith(UNKNOWN)), str(self.undiscovered)]
+
+    def _heal_drains(self) -> None:
+        marks = []
+        try:
+            if marks := read_drains(session := follow_renamed_context(self.session)):
+                self.failures += self._heal_marked(adopt_cluster(session), marks)
+                self._marks += marks
+        except OSError as error:
+            # After another fault, the API may still be starting. The drill of that fault has undone all drains first.
+            if marks or not (self._marks or self._has_journal):
+                self.failures.append(f"{UNKNOWN}:\n  {error}")

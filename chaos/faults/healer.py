@@ -29,7 +29,8 @@ from clients.local_state import EnvironmentLocked, State
 from common.command import spell
 from common.errors import ActionFailed
 from common.text import escape_line
-from existing.cluster.session import AnySession, SiteSession, recall_any
+from existing.cluster.session import SiteSession, recall_any
+from provisioning.any_session import AnySession
 
 DONE, HEAL = "done\n", "heal\n"  # what the drill writes to the healer's standard input
 NOTHING = "no fault is pending"
@@ -49,7 +50,7 @@ def start_healer(state: State, name_or_file: str) -> Iterator["subprocess.Popen[
     At the end this waits `HEAL_TIMEOUT_S` for the healer, which goes on without this process if faults are left.
     """
     journal = Journal(state.journal_file)
-    scope = own_scope()
+    scope = find_scope_command()
     if "--user" in scope and not (LINGER / pwd.getpwuid(os.getuid()).pw_name).exists():
         sys.stderr.write(
             "If you log out before all faults are undone, systemd stops the healer, and they stay. "
@@ -107,7 +108,7 @@ class SharedHealer:
         self._started.close()
 
 
-def own_scope() -> Sequence[str]:
+def find_scope_command() -> Sequence[str]:
     """The command prefix that starts a process outside of this cgroup; empty where systemd does not run.
 
     systemd stops a service or a login with every process in its cgroup. `systemd-run --scope` replaces itself by the
@@ -172,7 +173,7 @@ def heal_all(session: AnySession, locked: Callable[[], AbstractContextManager[bo
                 if isinstance(session, SiteSession):
                     SiteData(session).delete()
                 elif exclusive:
-                    delete_leftovers(session)
+                    delete_leftovers(session.require_built())
             return healed
         except EnvironmentLocked:
             pass

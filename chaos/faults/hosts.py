@@ -16,9 +16,8 @@ from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from environments.target import Target, get_hosts
-from existing.cluster.session import AnySession
 from provisioning.actions.hosts import MOVE_TIMEOUT_S
-from provisioning.session import Session
+from provisioning.any_session import AnySession
 
 PERSON_TIMEOUT_S = 900  # to walk to a host, and for its boot
 SWITCH_TIMEOUT_S = 60
@@ -78,6 +77,11 @@ def explain_missing_person() -> str:
     except OSError:
         return "chaos.manual_power needs a person at a terminal"
     return ""
+
+
+def instruct_person(name: str, *, healing: bool) -> str:
+    """What a person must do to the power of a host or machine."""
+    return f"Plug {name} in again now, and switch it on." if healing else f"Pull the plug of {name} now."
 
 
 def is_up(environment: Target, host: str) -> bool:
@@ -179,9 +183,9 @@ def _await_controller(what: str, is_done: Callable[[], bool], timeout_s: float) 
         raise ActionFailed(str(error)) from error
 
 
-def empty(session: Session, host: str, machines: Sequence[Machine]) -> None:
+def empty(session: AnySession, host: str, machines: Sequence[Machine]) -> None:
     """Migrate `machines` one at a time, each to the other host with the fewest of its role; raises HypervisorError."""
-    environment, hypervisor = session.environment, session.hypervisor
+    environment, hypervisor = session.require_built().environment, session.hypervisor
     placement = locate_machines(environment, hypervisor.vms())
     others = [other for other in environment.hypervisor.host_names if other != host]
     for machine in machines:

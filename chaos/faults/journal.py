@@ -1,7 +1,6 @@
 """The journal of injected faults: each is on the disk before it is injected, so that any process can undo it."""
 
 import json
-import os
 import re
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -13,11 +12,13 @@ from typing import Any
 from chaos.faults.cutoff import CUTOFFS
 from chaos.faults.drain import DRAIN
 from chaos.faults.kinds import KINDS, FaultKind
+from chaos.faults.kinds import PendingHeal as PendingHeal  # noqa: PLC0414 - also imported from here
 from clients.proxmox import PARSE_ERRORS
+from common import atomic_file
 from common.errors import CommandError, describe_error
 from environments.model import Machine
 from environments.site import SiteMachine
-from existing.cluster.session import AnySession
+from provisioning.any_session import AnySession
 
 ROW = re.compile(rb"\[[^][]+]")
 
@@ -31,24 +32,6 @@ class HealFailed(CommandError):
     def __init__(self, message: str, healed: Sequence[str] = ()) -> None:
         super().__init__(message)
         self.healed = healed
-
-
-@dataclass(frozen=True)
-class PendingHeal:
-    """A fault that must still be undone, the VMID of its machine, and the host if it has hit one.
-
-    A machine without a VM has the VMID 0, and its `name`.
-    """
-
-    fault: str
-    vmid: int
-    host: str = ""
-    name: str = ""
-
-    @property
-    def label(self) -> str:
-        """Its machine, for messages."""
-        return self.name or f"VM {self.vmid}"
 
 
 @dataclass(frozen=True)
@@ -136,17 +119,7 @@ class Journal:
                 self.log.unlink()
             return
         self.file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        temporary = self.file.with_suffix(".new")
-        with temporary.open("w") as file:
-            json.dump([_to_row(one) for one in pending_heals], file)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(self.file)
-        folder = os.open(self.file.parent, os.O_RDONLY)
-        try:
-            os.fsync(folder)  # otherwise the old file may be back after a power failure
-        finally:
-            os.close(folder)
+        atomic_file.write_bytes(self.file, json.dumps([_to_row(one) for one in pending_heals]).encode())
 
 
 def undo_faults(

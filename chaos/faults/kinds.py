@@ -12,13 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import ClassVar, Self
-
-from kubernetes import client
+from typing import TYPE_CHECKING, ClassVar, Self
 
 from chaos.faults import hosts, scripts
 from chaos.faults.selection import suggest_names
-from clients.kubernetes import REQUEST_TIMEOUT_S
 from clients.proxmox import ProxmoxClient, parse_cards
 from clients.redfish import OFF
 from clients.ssh import HostKeyChanged, Unreachable
@@ -27,19 +24,20 @@ from common.errors import ActionFailed, CommandError
 from common.parallel import in_parallel
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.layout import NAME, NAMESPACE
-from environments.model import Environment, Machine
+from environments.model import Machine
 from environments.placement import select_managed
 from environments.roles import Role
 from environments.target import Target, get_hosts
-from existing.cluster.session import AnySession, SiteSession
 from provisioning.actions.hosts import MOVE_TIMEOUT_S
-from provisioning.actions.site import site_pods
-from provisioning.session import Session
+from provisioning.any_session import ONLY_BUILT as ONLY_BUILT  # noqa: PLC0414 - also imported from here
+from provisioning.any_session import AnySession
+
+if TYPE_CHECKING:
+    from provisioning.session import Session
 
 # A machine may still boot, or be cut off until its own timer undoes the fault.
 REACHABLE_TIMEOUT_S = 240
-COMMAND_TIMEOUT_S = 30
-ONLY_BUILT = "this fault is only for targets that haproof builds"
+COMMAND_TIMEOUT_S = REQUEST_TIMEOUT_S = 30
 
 
 class NoSuchFault(CommandError):
@@ -56,6 +54,24 @@ class FaultTarget:
 
 
 @dataclass(frozen=True)
+class PendingHeal:
+    """A fault that must still be undone, the VMID of its machine, and the host if it has hit one.
+
+    A machine without a VM has the VMID 0, and its `name`.
+    """
+
+    fault: str
+    vmid: int
+    host: str = ""
+    name: str = ""
+
+    @property
+    def label(self) -> str:
+        """Its machine, for messages."""
+        return self.name or f"VM {self.vmid}"
+
+
+@dataclass(frozen=True)
 class FaultKind:
     """A kind of fault: how to inject it into a machine, and how to undo it.
 
@@ -67,6 +83,7 @@ class FaultKind:
     takes_down: bool = field(default=False, kw_only=True)
     host: str = field(default="", kw_only=True)
     hits_host: ClassVar[bool] = False
+    needs_healing: ClassVar[bool] = False
 
     def on(self, host: str) -> Self:
         """The same fault, aimed at a host."""
@@ -78,7 +95,7 @@ class FaultKind:
 
     def affected_machines(self, target: FaultTarget) -> tuple[Machine, ...]:
         """The machines on which something must be undone."""
-        return ()
+        return (target.machine,) if self.needs_healing else ()
 
     def explain_absence(self, environment: Target) -> str:
         """Why a target with this file lacks what the fault hits; empty if it may have that."""
@@ -123,10 +140,7 @@ class HypervisorFault(FaultKind):
     do: Callable[[ProxmoxClient, Machine], None]
     undo: Callable[[ProxmoxClient, Machine], None]
     takes_down: bool = field(default=True, kw_only=True)
-
-    def affected_machines(self, target: FaultTarget) -> tuple[Machine, ...]:
-        """Only the targeted machine."""
-        return (target.machine,)
+    needs_healing = True
 
     def inject(self, session: AnySession, target: FaultTarget) -> None:
         """Returns when the hypervisor's task has finished."""
@@ -297,16 +311,12 @@ class FilterFault(ShellFault):
         return f"on {machine.name}: {scripts.REMOVE_FILTER}"
 
 
-def _has_nas(environment: Target) -> bool:
-    return isinstance(environment, Environment) and environment.nfs.server is not None
-
-
 class NasFault(FilterFault):
     """A machine gets no packets from the NAS. The NAS itself is not touched."""
 
     def explain_absence(self, environment: Target) -> str:
         """There may be no NAS."""
-        return "" if _has_nas(environment) else "the file has no nfs.server"
+        return "" if scripts.has_nas(environment) else "the file has no nfs.server"
 
 
 class FileServerFault(ShellFault):
@@ -314,23 +324,23 @@ class FileServerFault(ShellFault):
 
     def explain_absence(self, environment: Target) -> str:
         """With a NAS, it has neither."""
-        return "the site's files are on a NAS, which no drill fills or stops" if _has_nas(environment) else ""
+        return "the site's files are on a NAS, which no drill fills or stops" if scripts.has_nas(environment) else ""
 
 
 @dataclass(frozen=True)
 class PodFault(FaultKind):
     """A fault of the site's Pods, injected over the Kubernetes API, which replaces them: there is nothing to undo."""
 
-    do: Callable[[Session, Machine], None]
+    do: Callable[["Session", Machine], None]
 
     def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
         """A fault of a machine's replicas would do nothing without one."""
-        is_empty = self.name.startswith("replica") and not _replicas(_built(session), machine)
+        is_empty = self.name.startswith("replica") and not session.require_built().list_replicas(machine)
         return "no replica runs there" if is_empty else ""
 
     def inject(self, session: AnySession, target: FaultTarget) -> None:
         """Returns when the API has accepted the request."""
-        self.do(_built(session), target.machine)
+        self.do(session.require_built(), target.machine)
 
 
 class HostFault(FaultKind):
@@ -348,9 +358,7 @@ class HostFault(FaultKind):
 
     def instruct(self, environment: Target, *, healing: bool) -> str:
         """Only for a host without a management controller."""
-        if hosts.connect_bmc(environment, self.host):
-            return ""
-        return f"Plug {self.host} in again now, and switch it on." if healing else f"Pull the plug of {self.host} now."
+        return "" if hosts.connect_bmc(environment, self.host) else hosts.instruct_person(self.host, healing=healing)
 
     def await_start(self, session: AnySession, targets: Sequence[FaultTarget]) -> float | None:
         """If a person pulls the plug: the moment when the host last responded. Raises ActionFailed."""
@@ -383,10 +391,7 @@ class MaintenanceFault(FaultKind):
     """All machines of the target leave a host by live migration. Guests of others stay."""
 
     hits_host = True
-
-    def affected_machines(self, target: FaultTarget) -> tuple[Machine, ...]:
-        """Only the targeted machine."""
-        return (target.machine,)
+    needs_healing = True
 
     def unsupported_reason(self, session: AnySession, machine: Machine) -> str:
         """The host is the only one, or is not the target's alone."""
@@ -394,7 +399,7 @@ class MaintenanceFault(FaultKind):
 
     def inject_all(self, session: AnySession, targets: Sequence[FaultTarget]) -> None:
         """Returns when the last machine has arrived."""
-        hosts.empty(_built(session), self.host, [target.machine for target in targets])
+        hosts.empty(session, self.host, [target.machine for target in targets])
 
     def heal(self, session: AnySession, machine: Machine) -> None:
         """Migrate it back, after a migration that still runs: the process that started that may be dead."""
@@ -409,12 +414,6 @@ class MaintenanceFault(FaultKind):
     def manual_fix(self, environment: Target, machine: Machine) -> str:
         """With Proxmox VE's own command."""
         return f"on its host: qm migrate {machine.vmid} {self.host} --online --with-local-disks"
-
-
-def _built(session: AnySession) -> Session:
-    if isinstance(session, SiteSession):
-        raise ActionFailed(ONLY_BUILT)
-    return session
 
 
 def _start(hypervisor: ProxmoxClient, machine: Machine) -> None:
@@ -438,25 +437,21 @@ def _set_links(hypervisor: ProxmoxClient, machine: Machine, *, down: bool) -> No
             hypervisor.call("put", f"qemu/{machine.vmid}/config", **{f"net{index}": wanted})
 
 
-def _replicas(session: Session, machine: Machine) -> list[client.V1Pod]:
-    return [pod for pod in site_pods(session.cluster) if pod.spec.node_name == machine.name]
-
-
-def _delete_replicas(session: Session, machine: Machine, grace_s: int | None = None) -> None:
-    for pod in _replicas(session, machine):
+def _delete_replicas(session: "Session", machine: Machine, grace_s: int | None = None) -> None:
+    for pod in session.list_replicas(machine):
         session.cluster.core.delete_namespaced_pod(
             pod.metadata.name, NAMESPACE, grace_period_seconds=grace_s, _request_timeout=REQUEST_TIMEOUT_S
         )
 
 
-def _evict_replicas(session: Session, machine: Machine) -> None:
-    for pod in _replicas(session, machine):
+def _evict_replicas(session: "Session", machine: Machine) -> None:
+    for pod in session.list_replicas(machine):
         name = pod.metadata.name
-        body = client.V1Eviction(metadata=client.V1ObjectMeta(name=name, namespace=NAMESPACE))
+        body = {"metadata": {"name": name, "namespace": NAMESPACE}}
         session.cluster.core.create_namespaced_pod_eviction(name, NAMESPACE, body, _request_timeout=REQUEST_TIMEOUT_S)
 
 
-def _restart_replicas(session: Session, _: Machine) -> None:
+def _restart_replicas(session: "Session", _: Machine) -> None:
     annotations = {"kubectl.kubernetes.io/restartedAt": datetime.now(UTC).isoformat()}
     body = {"spec": {"template": {"metadata": {"annotations": annotations}}}}
     session.cluster.apps.patch_namespaced_deployment(NAME, NAMESPACE, body, _request_timeout=REQUEST_TIMEOUT_S)
@@ -470,11 +465,7 @@ def _packet_filter(name: str, rule: str, *, mutual: bool = False, kind: type[Fil
 
 
 NETWORK_FAULTS: Sequence[FaultKind] = (
-    HypervisorFault(
-        "network down",
-        lambda hypervisor, machine: _set_links(hypervisor, machine, down=True),
-        lambda hypervisor, machine: _set_links(hypervisor, machine, down=False),
-    ),
+    HypervisorFault("network down", partial(_set_links, down=True), partial(_set_links, down=False)),
     _packet_filter("partition", scripts.DROP_FROM_PEERS, mutual=True),
     _packet_filter("one-way partition", scripts.DROP_FROM_PEERS),
     _packet_filter("packet loss", "numgen random mod 100 < 20 counter drop"),
@@ -484,33 +475,23 @@ NETWORK_FAULTS: Sequence[FaultKind] = (
 
 def _list_process_faults() -> Iterator[FaultKind]:
     for name, unit in scripts.UNITS.items():
-        start, running = scripts.start_unit(unit), scripts.check_unit_running(unit)
         kind = FileServerFault if name == "NFS server" else ShellFault
-        yield kind(f"{name} killed", scripts.kill_unit(unit), start, scripts.check_main_process(unit), running)
-        yield kind(f"{name} stopped", scripts.stop_unit(unit), start, scripts.check_unit_exists(unit), running)
+        yield kind(f"{name} killed", *scripts.kill_unit(unit))
+        yield kind(f"{name} stopped", *scripts.stop_unit(unit))
     for name in scripts.CONTAINERS:
-        precheck = scripts.check_container_runs(name)
-        # Kubelet starts it again, so there is nothing to undo.
-        yield ShellFault(f"{name} killed", scripts.signal_container(name, "KILL"), "true", precheck)
-        resume, check = scripts.signal_container(name, "CONT"), scripts.check_not_frozen(name)
-        yield ShellFault(f"{name} frozen", scripts.signal_container(name, "STOP"), resume, precheck, check)
+        yield ShellFault(f"{name} killed", *scripts.kill_container(name))
+        yield ShellFault(f"{name} frozen", *scripts.freeze_container(name))
     for name in scripts.STATIC_PODS:
-        # The script that undoes the fault, the check before it, and the check for what is left of it.
-        rest = scripts.restore_manifest(name), scripts.check_container_runs(name), scripts.check_manifest_restored(name)
-        yield ShellFault(f"{name} stopped", scripts.remove_manifest(name), *rest)
+        yield ShellFault(f"{name} stopped", *scripts.remove_manifest(name))
 
 
 def _list_resource_faults() -> Iterator[FaultKind]:
-    yield ShellFault(
-        "processors busy", scripts.START_CPU_LOAD, scripts.STOP_CPU_LOAD, scripts.NEEDS_PROCESSORS, scripts.STILL_BUSY
-    )
-    yield ShellFault("memory full", scripts.FILL_MEMORY, scripts.FREE_MEMORY, scripts.NEEDS_MEMORY, scripts.STILL_FULL)
+    yield ShellFault("processors busy", *scripts.BUSY_PROCESSORS)
+    yield ShellFault("memory full", *scripts.FULL_MEMORY)
     for name, folder in scripts.DIRECTORIES.items():
         kind = FileServerFault if folder == scripts.EXPORT else ShellFault
-        rest = scripts.free_disk(folder), scripts.check_own_disk(folder), scripts.check_disk_freed(folder)
-        yield kind(f"{name} full", scripts.fill_disk(folder), *rest)
-        rest = scripts.free_inodes(folder), scripts.check_few_inodes(folder), scripts.check_inodes_freed(folder)
-        yield kind(f"{name} out of inodes", scripts.use_up_inodes(folder), *rest)
+        yield kind(f"{name} full", *scripts.fill_disk(folder))
+        yield kind(f"{name} out of inodes", *scripts.use_up_inodes(folder))
 
 
 KINDS: Mapping[str, FaultKind] = {

@@ -14,13 +14,14 @@ from dataclasses import dataclass, replace
 from pydantic import BaseModel, ValidationError
 
 from chaos.faults import drain
-from chaos.faults.journal import HealFailed, Journal, PendingHeal, takes_down, undo_faults
+from chaos.faults.journal import HealFailed, Journal, takes_down, undo_faults
+from chaos.faults.kinds import PendingHeal
 from chaos.faults.owner import Owner
 from clients.local_state import EnvironmentLocked
 from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_own_vms
 from common.background import repeating
 from common.text import escape_line
-from existing.cluster.session import AnySession, SiteSession
+from provisioning.any_session import AnySession
 from provisioning.target.lock import DENIED, EXPIRY_S, READERS, RENEWAL_S, RETRY_S, edit_description
 
 LOG = logging.getLogger(__name__)
@@ -131,10 +132,9 @@ def read_marks(session: AnySession, vms: Mapping[int, Vm] | None = None) -> list
 
 def read_drains(session: AnySession) -> list[Mark]:
     """The marks of an existing site's nodes; raises ClusterUnreadable."""
-    owners = drain.read_owners(session.reader) if isinstance(session, SiteSession) else {}
     return [
         Mark(Line(owner=owner, since_s=0, faults=(fault,)), owner.has_ended(time.time()))
-        for node, owner in owners.items()
+        for node, owner in drain.read_owners(session).items()
         for fault in [PendingHeal(drain.DRAIN.name, 0, name=node)]
     ]
 

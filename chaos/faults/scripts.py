@@ -1,6 +1,7 @@
 """Shell scripts that inject faults on a machine, undo them, and check for both. A check prints a line if it fails."""
 
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from environments.model import Environment
 from environments.target import Target
@@ -59,31 +60,46 @@ DROP_ARP_FROM_PEERS = (
 LAST_FILTER = f"{STATE_DIRECTORY}/last-filter"
 SAVE_FILTER = f'if rules=$(nft list table inet haproof 2>/dev/null); then echo "$rules" > {LAST_FILTER} || true; fi'
 READ_DROPPED = rf"sed -n 's/.*counter packets \([0-9]*\) .*/\1/p' {LAST_FILTER}"
-START_CPU_LOAD = (
-    "systemd-run --quiet --collect --unit=haproof-busy "
-    "sh -c 'for i in $(seq $(nproc)); do (while :; do :; done) & done; wait'"
-)
-STOP_CPU_LOAD = "systemctl stop haproof-busy.service 2>/dev/null || true"
 SET_CLOCK = "systemctl try-restart systemd-timesyncd 2>/dev/null || true"
 MEMORY = "/run/haproof-memory"
-FILL_MEMORY = (
-    f"kib=$(awk '/^MemAvailable/ {{ print int($2 * 0.8) }}' /proc/meminfo); mkdir -p {MEMORY}; "
-    f"mount -t tmpfs -o size=${{kib}}k haproof {MEMORY}; "
-    f"dd if=/dev/zero of={MEMORY}/full bs=1M status=none 2>/dev/null || true"
-)
-FREE_MEMORY = f"umount {MEMORY} 2>/dev/null || true"
 # A container without limits (cgroup v2: cpu.max, memory.max) would use up its host's processors and memory.
 # The start of a command, before the name of a limit's file; it fails only in a container without that limit.
 _LIMITED = "! systemd-detect-virt --container --quiet || grep -qv ^max /sys/fs/cgroup"
-NEEDS_PROCESSORS = f"{_LIMITED}/cpu.max 2>/dev/null || echo 'it has no CPU limit, so its host would be busy as well'"
-NEEDS_MEMORY = f"{_LIMITED}/memory.max 2>/dev/null || echo 'it has no memory limit, so its host would be full as well'"
-# Checks after a fault was undone: each prints a line if something is left.
 STILL_FILTERED = (
     "! { nft list table inet haproof || nft list table arp haproof; } >/dev/null 2>&1 "
     "|| echo 'packets are still dropped'"
 )
-STILL_BUSY = "! systemctl is-active --quiet haproof-busy.service || echo 'its processors are still busy'"
-STILL_FULL = f"! mountpoint -q {MEMORY} || echo 'its memory is still taken'"
+
+
+class Scripts(NamedTuple):
+    """The scripts of one fault, in the order in which `ShellFault` takes them."""
+
+    inject: str
+    heal: str
+    precheck: str
+    leftover_check: str = "true"
+
+
+BUSY_PROCESSORS = Scripts(
+    inject="systemd-run --quiet --collect --unit=haproof-busy "
+    "sh -c 'for i in $(seq $(nproc)); do (while :; do :; done) & done; wait'",
+    heal="systemctl stop haproof-busy.service 2>/dev/null || true",
+    precheck=f"{_LIMITED}/cpu.max 2>/dev/null || echo 'it has no CPU limit, so its host would be busy as well'",
+    leftover_check="! systemctl is-active --quiet haproof-busy.service || echo 'its processors are still busy'",
+)
+FULL_MEMORY = Scripts(
+    inject=f"kib=$(awk '/^MemAvailable/ {{ print int($2 * 0.8) }}' /proc/meminfo); mkdir -p {MEMORY}; "
+    f"mount -t tmpfs -o size=${{kib}}k haproof {MEMORY}; "
+    f"dd if=/dev/zero of={MEMORY}/full bs=1M status=none 2>/dev/null || true",
+    heal=f"umount {MEMORY} 2>/dev/null || true",
+    precheck=f"{_LIMITED}/memory.max 2>/dev/null || echo 'it has no memory limit, so its host would be full as well'",
+    leftover_check=f"! mountpoint -q {MEMORY} || echo 'its memory is still taken'",
+)
+
+
+def has_nas(environment: Target) -> bool:
+    """Whether haproof has put the site's files on a NAS."""
+    return isinstance(environment, Environment) and environment.nfs.server is not None
 
 
 def fill_placeholders(script: str, environment: Target, peer_macs: Iterable[str] = ()) -> str:
@@ -131,51 +147,66 @@ def filter_packets(rule: str) -> str:
     )
 
 
+def stop_unit(names: str) -> Scripts:
+    """Stop the first of these units that the machine has. Healing starts the unit even if it has failed too often."""
+    find = _find_unit(names)
+    return Scripts(
+        inject=f"{find}; systemctl stop $unit",
+        heal=f"{find}; systemctl reset-failed $unit 2>/dev/null || true; systemctl start $unit",
+        precheck=f"({find}) || echo 'it has no unit {names}'",
+        leftover_check=f"{find}; state=$(systemctl is-active $unit); "
+        'case "$state" in active|activating|reloading) ;; *) echo "$unit is $state" ;; esac',
+    )
+
+
+def kill_unit(names: str) -> Scripts:
+    """Kill the unit's main process, as in a crash. The kernel's NFS server has no such process."""
+    find, stop = _find_unit(names), stop_unit(names)
+    return stop._replace(
+        inject=f"{find}; systemctl kill --kill-who=main -s KILL $unit",
+        precheck=f'{stop.precheck}; {find} && test "$(systemctl show -p MainPID --value $unit)" = 0 && '
+        'echo "$unit has no main process to kill; use the fault “stopped” instead"',
+    )
+
+
 def _find_unit(names: str) -> str:
     """Shell commands that set `unit` to the first of these units that the machine has, and fail if it has none."""
     return f'unit=; for u in {names}; do systemctl cat $u >/dev/null 2>&1 && {{ unit=$u; break; }}; done; test "$unit"'
 
 
-def check_unit_exists(names: str) -> str:
-    """Check that the machine has one of the units."""
-    return f"({_find_unit(names)}) || echo 'it has no unit {names}'"
+def kill_container(name: str) -> Scripts:
+    """Kill every process of a container. Kubelet starts the container again, so there is nothing to undo."""
+    return Scripts(inject=_signal_container(name, "KILL"), heal="true", precheck=_check_container_runs(name))
 
 
-def check_main_process(names: str) -> str:
-    """Check that the machine has one of the units, and that it has a main process: the kernel's NFS server has none."""
-    return (
-        f"{check_unit_exists(names)}; {_find_unit(names)} && "
-        'test "$(systemctl show -p MainPID --value $unit)" = 0 && '
-        'echo "$unit has no main process to kill; use the fault “stopped” instead"'
+def freeze_container(name: str) -> Scripts:
+    """Stop every process of a container; a stopped process has the state T."""
+    check = f"! pgrep --runstates T --ns $pid --nslist pid >/dev/null || echo 'processes of {name} are still frozen'"
+    return Scripts(
+        inject=_signal_container(name, "STOP"),
+        heal=_signal_container(name, "CONT"),
+        precheck=_check_container_runs(name),
+        leftover_check=_for_each_container(name, check),
     )
 
 
-def kill_unit(names: str) -> str:
-    """Kill the main process, as in a crash."""
-    return f"{_find_unit(names)}; systemctl kill --kill-who=main -s KILL $unit"
-
-
-def stop_unit(names: str) -> str:
-    """Stop the unit properly."""
-    return f"{_find_unit(names)}; systemctl stop $unit"
-
-
-def start_unit(names: str) -> str:
-    """Start the unit, even if it has failed too often."""
-    return f"{_find_unit(names)}; systemctl reset-failed $unit 2>/dev/null || true; systemctl start $unit"
-
-
-def check_unit_running(names: str) -> str:
-    """Check that the unit runs or starts."""
-    return (
-        f"{_find_unit(names)}; state=$(systemctl is-active $unit); "
-        'case "$state" in active|activating|reloading) ;; *) echo "$unit is $state" ;; esac'
+def remove_manifest(name: str) -> Scripts:
+    """Remove the manifest of a static Pod, so that kubelet stops the Pod."""
+    kept = f"{STATE_DIRECTORY}/{name}.yaml"
+    return Scripts(
+        inject=f"mkdir -p {STATE_DIRECTORY}; mv /etc/kubernetes/manifests/{name}.yaml {STATE_DIRECTORY}/",
+        heal=f"test ! -e {kept} || mv {kept} /etc/kubernetes/manifests/",
+        precheck=_check_container_runs(name),
+        leftover_check=f"test ! -e {kept} || echo 'the manifest of {name} is still missing'",
     )
 
 
-def check_container_runs(name: str) -> str:
-    """Check that this container runs."""
+def _check_container_runs(name: str) -> str:
     return f"test -n \"$(crictl ps -q --name '^{name}$' 2>/dev/null)\" || echo 'no container {name} runs on it'"
+
+
+def _signal_container(name: str, signal: str) -> str:
+    return _for_each_container(name, f"pkill -{signal} --ns $pid --nslist pid || true")
 
 
 def _for_each_container(name: str, command: str) -> str:
@@ -186,34 +217,33 @@ def _for_each_container(name: str, command: str) -> str:
     )
 
 
-def signal_container(name: str, signal: str) -> str:
-    """Send a signal to every process of a container."""
-    return _for_each_container(name, f"pkill -{signal} --ns $pid --nslist pid || true")
+def fill_disk(directory: str) -> Scripts:
+    """Fill all blocks, including those reserved for root."""
+    filler = f"{directory}/{FILLER}"
+    return Scripts(
+        inject=f"free=$(stat -f -c %f {directory}); size=$(stat -f -c %S {directory}); "
+        f"fallocate -l $((free * size)) {filler} 2>/dev/null || true; "
+        f"dd if=/dev/zero of={filler} bs=1M oflag=append conv=notrunc status=none 2>/dev/null || true",
+        heal=f"rm -f {filler}",
+        precheck=check_local_disk(directory),
+        leftover_check=f"test ! -e {filler} || echo 'the file that fills the disk is still there'",
+    )
 
 
-def check_not_frozen(name: str) -> str:
-    """Check that no process of the container is stopped (state T)."""
-    check = f"! pgrep --runstates T --ns $pid --nslist pid >/dev/null || echo 'processes of {name} are still frozen'"
-    return _for_each_container(name, check)
+def use_up_inodes(directory: str) -> Scripts:
+    """Use up all inodes, if that can be done quickly."""
+    filler, count = f"{directory}/{FILLER}.d", f"free=$(stat -f -c %d {directory})"
+    return Scripts(
+        inject=f"mkdir -p {filler}; {count}; cd {filler}; seq $free | xargs touch 2>/dev/null || true",
+        heal=f"rm -rf {filler}",
+        precheck=f'{check_local_disk(directory)}; {count}; test "$free" -gt 0 -a "$free" -le {INODES_MAX} || '
+        f'echo "the file system of {directory} has $free free inodes; a drill can use up 1 to {INODES_MAX}"',
+        leftover_check=f"test ! -e {filler} || echo 'the files that take the inodes are still there'",
+    )
 
 
-def remove_manifest(name: str) -> str:
-    """Remove the manifest of a static Pod, so that kubelet stops it."""
-    return f"mkdir -p {STATE_DIRECTORY}; mv /etc/kubernetes/manifests/{name}.yaml {STATE_DIRECTORY}/"
-
-
-def restore_manifest(name: str) -> str:
-    """Put the manifest back, so that kubelet starts the Pod."""
-    return f"test ! -e {STATE_DIRECTORY}/{name}.yaml || mv {STATE_DIRECTORY}/{name}.yaml /etc/kubernetes/manifests/"
-
-
-def check_manifest_restored(name: str) -> str:
-    """Check that the manifest is back."""
-    return f"test ! -e {STATE_DIRECTORY}/{name}.yaml || echo 'the manifest of {name} is still missing'"
-
-
-def check_own_disk(directory: str) -> str:
-    """Check that the directory is on a disk of the machine's own, not on an overlay or a part of another disk.
+def check_local_disk(directory: str) -> str:
+    """Check that the directory is on a disk of the machine itself, not on an overlay or a part of another disk.
 
     In a container, directories of its host may be mounted: these are not the root of their file system.
     """
@@ -223,49 +253,3 @@ def check_own_disk(directory: str) -> str:
         f'nfs*|fuse.nfs*) echo "{directory} is on a NAS, which a drill never fills" ;; '
         f'overlay*|*" /"?*) echo "{directory} is on a disk of its host, which would be filled as well" ;; esac'
     )
-
-
-def fill_disk(directory: str) -> str:
-    """Fill all blocks, including those reserved for root."""
-    return (
-        f"free=$(stat -f -c %f {directory}); size=$(stat -f -c %S {directory}); "
-        f"fallocate -l $((free * size)) {directory}/{FILLER} 2>/dev/null || true; "
-        f"dd if=/dev/zero of={directory}/{FILLER} bs=1M oflag=append conv=notrunc status=none 2>/dev/null || true"
-    )
-
-
-def free_disk(directory: str) -> str:
-    """Delete the file that fills the disk."""
-    return f"rm -f {directory}/{FILLER}"
-
-
-def check_disk_freed(directory: str) -> str:
-    """Check that this file is gone."""
-    return f"test ! -e {directory}/{FILLER} || echo 'the file that fills the disk is still there'"
-
-
-def check_few_inodes(directory: str) -> str:
-    """Check that the disk is the machine's own, and that its inodes can be used up quickly."""
-    return (
-        f"{check_own_disk(directory)}; free=$(stat -f -c %d {directory}); "
-        f'test "$free" -gt 0 -a "$free" -le {INODES_MAX} || '
-        f'echo "the file system of {directory} has $free free inodes; a drill can use up 1 to {INODES_MAX}"'
-    )
-
-
-def use_up_inodes(directory: str) -> str:
-    """Use up all inodes."""
-    return (
-        f"mkdir -p {directory}/{FILLER}.d; free=$(stat -f -c %d {directory}); cd {directory}/{FILLER}.d; "
-        "seq $free | xargs touch 2>/dev/null || true"
-    )
-
-
-def free_inodes(directory: str) -> str:
-    """Delete the files that use up the inodes."""
-    return f"rm -rf {directory}/{FILLER}.d"
-
-
-def check_inodes_freed(directory: str) -> str:
-    """Check that these files are gone."""
-    return f"test ! -e {directory}/{FILLER}.d || echo 'the files that take the inodes are still there'"

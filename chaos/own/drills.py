@@ -2,7 +2,6 @@
 
 import hashlib
 import re
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -13,22 +12,14 @@ from chaos.drills import Drill, FaultStep
 from chaos.faults.kinds import KINDS, NoSuchFault, get_kind
 from chaos.faults.selection import CANDIDATES, GROUPS, suggest_names
 from chaos.own.budgets import compute_own_budgets
-from chaos.own.feature import (
-    WIDTH,
-    FeatureInvalid,
-    Place,
-    WrittenScenario,
-    WrittenStep,
-    list_feature_files,
-    read_scenarios,
-)
+from chaos.own.feature import FeatureInvalid, Place, WrittenScenario, WrittenStep, list_feature_files, read_scenarios
 from chaos.own.sentences import SENTENCES, read_duration_s, read_hold_s, read_step, resembles_step
 from chaos.planning import forecast_gaps
+from common.text import fill
 from environments.load import find_environment, is_existing_site, load_environment
 from environments.model import Environment
 from environments.placement import place_machines
 from environments.roles import ROLES
-from environments.site import ExistingSite
 from existing.cluster.session import open_site
 from health.roles import RoleSnapshot
 
@@ -47,29 +38,31 @@ class OwnDrill:
 def load_own_drills(name_or_file: str) -> list[OwnDrill]:
     """The drills of all feature files beside an environment's file; raises FeatureInvalid and EnvironmentInvalid."""
     path = find_environment(name_or_file)
-    files = list_feature_files(path)
-    if files and is_existing_site(name_or_file):  # only its cluster knows its machines
-        return read_own_drills(files, open_site(name_or_file).site)
-    return read_own_drills(files, load_environment(path)) if files else []
+    if not (files := list_feature_files(path)):
+        return []
+    if is_existing_site(name_or_file):  # only its cluster knows its machines
+        return _read_drills(files, RoleSnapshot(open_site(name_or_file).site.machines, endpoint=""))
+    return read_own_drills(files, load_environment(path))
 
 
-def read_own_drills(files: Sequence[Path], environment: Environment | ExistingSite) -> list[OwnDrill]:
+def read_own_drills(files: Sequence[Path], environment: Environment) -> list[OwnDrill]:
     """The drills of these files, in their order; raises FeatureInvalid for the first error."""
+    roles = RoleSnapshot(environment.machines, endpoint="")  # only what the file says
+    return _read_drills(files, roles.placed(environment, place_machines(environment)))
+
+
+def _read_drills(files: Sequence[Path], roles: RoleSnapshot) -> list[OwnDrill]:
     by_name: dict[str, OwnDrill] = {}
     for file in files:
         for scenario in read_scenarios(file, resembles_step):
-            drill = _create_drill(scenario, environment)
+            drill = _create_drill(scenario, roles)
             if other := by_name.get(drill.name):
                 raise FeatureInvalid(scenario.place, f"the scenario at {other.place} has the same name; change one")
             by_name[drill.name] = OwnDrill(scenario.place, drill)
     return list(by_name.values())
 
 
-def _create_drill(scenario: WrittenScenario, environment: Environment | ExistingSite) -> Drill:
-    # Only what the file says.
-    roles = RoleSnapshot(environment.machines, endpoint="")
-    if not isinstance(environment, ExistingSite):
-        roles = roles.placed(environment, place_machines(environment))
+def _create_drill(scenario: WrittenScenario, roles: RoleSnapshot) -> Drill:
     faults: list[FaultStep] = []
     limits_s: dict[str, float] = {}
     for step in scenario.steps:
@@ -145,4 +138,4 @@ def describe_own_drills(drills: Sequence[OwnDrill], environment: Environment) ->
             elif gap.line:  # without a line, it depends on which machine has which role at that time
                 notes.append(f"not tested, as {gap.reason}; in [chaos]: {gap.line}")
         yield f"  {drill.name}"
-        yield from (textwrap.fill(note, WIDTH, initial_indent="    ", subsequent_indent="      ") for note in notes)
+        yield from (fill(note, "    ", "  ") for note in notes)

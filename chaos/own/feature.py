@@ -1,6 +1,5 @@
 """Reads the scenarios of a feature file as people save it: with their backgrounds, and one for each row of examples."""
 
-import codecs
 import copy
 import difflib
 import os
@@ -22,10 +21,9 @@ from chaos.faults.selection import suggest_names
 from chaos.own.keywords import ENGLISH, HEADINGS, STEPS, Keywords, guess_keywords
 from chaos.own.tags import looks_like_skip
 from common.errors import CommandError
-from common.text import escape_line
+from common.text import WIDTH, escape_line, fill
 
 FILE_MAX_BYTES = 2**18
-WIDTH = 80
 # Nights set this variable for their commands. They run no own drills, so a half-written one must not stop them.
 NO_OWN_DRILLS = "HAPROOF_NO_OWN_DRILLS"
 Node = Mapping[str, Any]  # of Gherkin's syntax tree
@@ -49,9 +47,8 @@ class FeatureInvalid(CommandError):
 
     def __init__(self, place: Place, message: str) -> None:
         first, *rest = map(escape_line, message.split("\n"))
-        options: dict[str, Any] = {"subsequent_indent": "  ", "break_long_words": False, "break_on_hyphens": False}
         lines = [f"{place}: {first}", *(f"  {line}" for line in rest)]
-        super().__init__("\n".join(textwrap.fill(line, WIDTH, **options) for line in lines))
+        super().__init__("\n".join(fill(line, "", "  ") for line in lines))
 
 
 @dataclass(frozen=True)
@@ -115,9 +112,9 @@ def _read_lines(file: Path) -> list[str]:
     if len(content) > FILE_MAX_BYTES:
         raise FeatureInvalid(Place(file, 1), f"larger than {FILE_MAX_BYTES // 1024} KiB; expected a few scenarios")
     lines = []
-    for number, raw in enumerate(content.removeprefix(codecs.BOM_UTF8).splitlines(), 1):
+    for number, raw in enumerate(content.splitlines(), 1):
         try:
-            line = raw.decode()
+            line = raw.decode("utf-8-sig")
         except UnicodeDecodeError:
             raise FeatureInvalid(Place(file, number), "not UTF-8; save the file as text in UTF-8") from None
         line = re.sub(r"\s", " ", line)  # also tabs, and the spaces of word processors

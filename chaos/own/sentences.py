@@ -2,14 +2,14 @@
 
 import difflib
 import re
-import textwrap
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
-from chaos.own.feature import WIDTH, FeatureInvalid, WrittenStep
+from chaos.own.feature import FeatureInvalid, WrittenStep
 from chaos.own.keywords import Keywords
 from common.command import spell
+from common.text import fill
 from results.services import API, DATA, EDITORS, PAGES, VISITORS
 
 HOLD_MIN_S, HOLD_MAX_S = 1.0, 3600.0
@@ -135,4 +135,4 @@ def format_sentences() -> str:
         "together, also those in which only some requests fail."
     )
     lines = [f"{sentence}\n    {sentence.meaning}" for sentence in SENTENCES]
-    return "\n".join([*lines, "", textwrap.fill(notes, WIDTH), ""])
+    return "\n".join([*lines, "", fill(notes), ""])

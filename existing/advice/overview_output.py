@@ -7,13 +7,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from certificate.output.page import templates
-from certificate.output.terminal import WIDTH
 from common.command import spell
-from common.text import escape_line, limit_list
+from common.text import WIDTH, escape_line, fill, limit_list
 from existing.advice.columns import Column
 from existing.advice.effects import Prediction
 from existing.advice.overview import NAME, Overview, Row, list_worst
-from existing.advice.text import wrap
 from existing.cluster.objects import remove_kind
 
 PAGE = "cluster.html"
@@ -39,18 +37,18 @@ def format_overview(overview: Overview, page: Path, verdict: str = "") -> Iterat
     """A line for each application, the `verdict` of a gate, the advice, and a file for further tests."""
     count = len(overview.nodes)
     if overview.down:
-        yield wrap(describe_down(overview), "", "  ")
+        yield fill(describe_down(overview), "", "  ")
     context = f"Context {escape_line(overview.context)} at {overview.server}: {count} node{'s' * (count > 1)}"
-    yield f"{wrap(context, '', '  ')}\n"
+    yield f"{fill(context, '', '  ')}\n"
     if overview.is_inconclusive:
-        yield wrap("Inconclusive: the API did not show everything, so applications and causes may be missing.", "")
+        yield fill("Inconclusive: the API did not show everything, so applications and causes may be missing.")
         yield ""
     if overview.rows:
         yield from _format_applications(overview)
     elif not overview.is_inconclusive:
-        yield wrap("No Ingress, route, tunnel, LoadBalancer or NodePort publishes an application.", "")
+        yield fill("No Ingress, route, tunnel, LoadBalancer or NodePort publishes an application.")
     for block in (
-        [wrap(verdict, "", "  ")] if verdict else [],
+        [fill(verdict, "", "  ")] if verdict else [],
         _format_room(overview.columns),
         _format_doubts(overview),
         _format_remedies(overview),
@@ -61,8 +59,8 @@ def format_overview(overview: Overview, page: Path, verdict: str = "") -> Iterat
     for address, name in ((address, row.name) for row in overview.rows for address in row.outside):
         outside.setdefault(address, []).append(name)
     for address, names in outside.items():
-        yield wrap(f"{address}, which is no node's own address, is needed by {_join(names)}.", "", "  ")
-    yield wrap(f"Not examined: {'; '.join(overview.unexamined)}.", "", "  ")
+        yield fill(f"{address}, which is no node's own address, is needed by {_join(names)}.", "", "  ")
+    yield fill(f"Not examined: {'; '.join(overview.unexamined)}.", "", "  ")
     yield f"\nAll applications against all nodes, with the reasons and all commands:\n  {page}"
     if overview.lines:
         command = spell(f"haproof check --env {NAME}.toml")
@@ -80,7 +78,7 @@ def _format_table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
     for *cells, last in rows:
         start = "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True))
         fits = len(line := f"{start}  {last}".rstrip()) <= WIDTH
-        yield line if fits else f"{wrap(start, '', '    ')}\n{wrap(last, '    ')}".rstrip()
+        yield line if fits else f"{fill(start, '', '    ')}\n{fill(last, '    ')}".rstrip()
 
 
 def _format_applications(overview: Overview) -> Iterator[str]:
@@ -134,7 +132,7 @@ def _format_room(columns: Sequence[Column]) -> Iterator[str]:
     for budget, name in ((budget, one.name) for one in columns for budget in one.blockers):
         nodes.setdefault(budget, []).append(name)
     for budget, names in nodes.items():
-        yield wrap(f"The disruption budget {budget} would block a drain of {_join(names)}.", "", "  ")
+        yield fill(f"The disruption budget {budget} would block a drain of {_join(names)}.", "", "  ")
 
 
 def format_room(column: Column) -> tuple[str, str]:
@@ -153,13 +151,13 @@ def _format_doubts(overview: Overview) -> Iterator[str]:
         }
         if possible:
             name = max(possible, key=lambda name: possible[name].possible[0][1].lost)
-            yield wrap(f"{row.name} without {name}: {possible[name].list_possibilities()[0]}.", "", "  ")
+            yield fill(f"{row.name} without {name}: {possible[name].list_possibilities()[0]}.", "", "  ")
     for text, names in overview.index_general().items():
         whom = "all applications" if len(names) == len(overview.rows) > 1 else _join(names)
-        yield wrap(f"Unknown on each node, for {whom}: {text}.", "", "  ")
+        yield fill(f"Unknown on each node, for {whom}: {text}.", "", "  ")
     questions = list(dict.fromkeys(one for row in overview.rows for one in row.questions))
     for question in questions[: 2 * SHOWN_MAX]:
-        yield wrap(f"{question.change}:", "", "  ")
+        yield fill(f"{question.change}:", "", "  ")
         yield from (textwrap.indent(command, "    ") for command in question.commands)
     if more := len(questions[2 * SHOWN_MAX :]):
         yield f"The page has {more} more of these commands."
@@ -169,7 +167,7 @@ def _format_remedies(overview: Overview) -> Iterator[str]:
     if remedies := overview.list_remedies():
         yield f"Remedies, the longest outage first{f' ({SHOWN_MAX} of {len(remedies)})' * (len(remedies) > SHOWN_MAX)}:"
     for number, remedy in enumerate(remedies[:SHOWN_MAX], 1):
-        yield wrap(f"{number}. {remedy.change}.", "", "   ")
+        yield fill(f"{number}. {remedy.change}.", "", "   ")
 
 
 def write_overview_page(folder: Path, overview: Overview) -> Path:

@@ -3,20 +3,21 @@
 import hashlib
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from tempfile import NamedTemporaryFile
+from typing import NoReturn
 
 from pydantic import ValidationError
 
-from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, ClusterUnreadable, ClusterWriter
+from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, ClusterUnreadable, ClusterWriter, Item
 from clients.local_state import State, base
 from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
 from clients.ssh import NO_LOGIN, Shell, Unreachable
 from common.command import spell
-from common.errors import naming_path
+from common.errors import ActionFailed, naming_path
 from common.provider_interface import import_provider
 from environments.load import EnvironmentInvalid, find_environment, is_existing_site, load_site, require_site_files
 from environments.site import KEY, ExistingSite
@@ -24,6 +25,7 @@ from environments.validation import InvalidSetting
 from existing.cluster.discovery import discover
 from existing.cluster.facts import SiteFacts
 from existing.cluster.machines import SiteUnclear
+from provisioning.any_session import ONLY_BUILT
 from provisioning.session import Session, open_session
 
 DISCOVERY_TIMEOUT_S = 15.0  # of each request
@@ -73,6 +75,24 @@ class SiteSession:
         reader = self.reader
         return ClusterWriter(reader.kubeconfig, reader.context, reader.folder, reader.timeout_s, reader.repeats)
 
+    @property
+    def drain_timeout_s(self) -> float:
+        """As the file sets it."""
+        return self.site.chaos.drain_timeout_s
+
+    @property
+    def discovered_versions(self) -> Mapping[str, str]:
+        """Those of Kubernetes and of the site's image."""
+        return {self.facts.distribution: self.facts.version, "image of the site": self.facts.image}
+
+    def list_drainable_nodes(self) -> Sequence[Item]:
+        """All nodes; raises ClusterUnreadable."""
+        return self.reader.list_all("nodes")
+
+    def require_built(self) -> NoReturn:
+        """Raises ActionFailed."""
+        raise ActionFailed(ONLY_BUILT)
+
     def require_same_cluster(self) -> None:
         """Raise ClusterUnreadable unless the kubeconfig leads to the recorded cluster now."""
         if self.mismatch:
@@ -115,11 +135,10 @@ class SiteSession:
             yield True
 
 
-# What faults, drills and certificates take: mypy then permits only what both kinds of session have.
 AnySession = Session | SiteSession
 
 
-def recall_any(name_or_file: str) -> AnySession:
+def recall_any(name_or_file: str) -> Session | SiteSession:
     """Open either kind of target for undoing its faults, without asking its Kubernetes API."""
     return open_site(name_or_file, recall=True) if is_existing_site(name_or_file) else open_session(name_or_file)
 

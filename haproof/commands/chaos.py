@@ -36,9 +36,10 @@ def list_steps() -> None:
 @app.command(name="faults")
 def list_faults() -> None:
     """List all faults, and the words that select their targets."""
-    from chaos import commands
+    from chaos.faults.kinds import KINDS
+    from chaos.faults.selection import CANDIDATES
 
-    commands.list_faults()
+    typer.echo("\n".join([*KINDS, "", f"targets: a machine's name, or {', '.join(CANDIDATES)}"]))
 
 
 @app.command()

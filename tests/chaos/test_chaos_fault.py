@@ -285,13 +285,17 @@ def create_programs(folder: Path, **programs: str) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("script", "systemctl", "output"),
     [
-        (scripts.check_unit_running("kubelet"), "echo active", ""),
-        (scripts.check_unit_running("kubelet"), "echo activating; exit 3", ""),
-        (scripts.check_unit_running("kubelet"), "test $1 = cat || { echo inactive; exit 3; }", "kubelet is inactive\n"),
+        (scripts.stop_unit("kubelet").leftover_check, "echo active", ""),
+        (scripts.stop_unit("kubelet").leftover_check, "echo activating; exit 3", ""),
+        (
+            scripts.stop_unit("kubelet").leftover_check,
+            "test $1 = cat || { echo inactive; exit 3; }",
+            "kubelet is inactive\n",
+        ),
         (scripts.check_timer("x"), "exit 3", ""),
         (scripts.check_timer("x"), "test $3 = haproof-x.timer", "the timer that heals it is still set\n"),
-        (scripts.STILL_BUSY, "exit 0", "its processors are still busy\n"),
-        (scripts.STILL_BUSY, "exit 3", ""),
+        (scripts.BUSY_PROCESSORS.leftover_check, "exit 0", "its processors are still busy\n"),
+        (scripts.BUSY_PROCESSORS.leftover_check, "exit 3", ""),
     ],
 )
 def test_fault_leftovers_are_reported(tmp_path: Path, script: str, systemctl: str, output: str) -> None:
@@ -333,7 +337,7 @@ def test_count_of_dropped_packets_outlasts_the_filter_and_a_second_repair(tmp_pa
     assert result.stdout.splitlines()[-1] == "41"
 
 
-@pytest.mark.parametrize("check", [scripts.NEEDS_PROCESSORS, scripts.NEEDS_MEMORY])
+@pytest.mark.parametrize("check", [scripts.BUSY_PROCESSORS.precheck, scripts.FULL_MEMORY.precheck])
 @pytest.mark.parametrize(("detect_virt_exit", "grep_exit", "unsuitable"), [(1, 0, False), (0, 0, False), (0, 1, True)])
 def test_container_without_own_limit_is_unsuitable(
     tmp_path: Path, check: str, detect_virt_exit: int, grep_exit: int, unsuitable: bool
@@ -427,7 +431,7 @@ def test_site_budget_depends_on_targets(names: tuple[str, ...], seconds: float) 
 )
 def test_only_own_disk_of_machine_is_filled(tmp_path: Path, disk: str, reason: str) -> None:
     env = create_programs(tmp_path, findmnt=f"test -z '{disk}' || echo '{disk}'")
-    script = scripts.check_own_disk("/mnt/shared")
+    script = scripts.check_local_disk("/mnt/shared")
     result = subprocess.run(["sh", "-c", script], env=env, capture_output=True, text=True, check=True)
     assert reason in result.stdout
     assert bool(result.stdout) == bool(reason)
@@ -436,7 +440,7 @@ def test_only_own_disk_of_machine_is_filled(tmp_path: Path, disk: str, reason: s
 def test_disk_is_filled_completely_and_freed(tmp_path: Path) -> None:
     """The disk's size is replaced by one that is small enough for this test."""
     env = create_programs(tmp_path, stat="case $* in *%f*) echo 12 ;; *) echo 4096 ;; esac", dd="")
-    subprocess.run(["sh", "-ec", scripts.fill_disk(str(tmp_path))], env=env, check=True)
+    subprocess.run(["sh", "-ec", scripts.fill_disk(str(tmp_path)).inject], env=env, check=True)
     assert (tmp_path / scripts.FILLER).stat().st_size == 12 * 4096
-    subprocess.run(["sh", "-ec", scripts.free_disk(str(tmp_path))], check=True)
+    subprocess.run(["sh", "-ec", scripts.fill_disk(str(tmp_path)).heal], check=True)
     assert not (tmp_path / scripts.FILLER).exists()

@@ -12,7 +12,6 @@ from certificate.record import ScenarioRecord
 from certificate.verdict import DRILL, OWN_DRILL, Outcome
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, FaultStep
-from chaos.faults import kinds
 from chaos.faults.kinds import KINDS
 from chaos.faults.selection import CANDIDATES
 from chaos.limits import compute_time_limits, outlast_takeovers
@@ -26,6 +25,7 @@ from common.verdict import NotTested, Verdict
 from environments.load import FOLDER
 from environments.roles import Role
 from nightly.runs import Commands
+from provisioning.session import Session
 from results.services import PAGES
 from results.timers import Timers
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS
@@ -324,8 +324,9 @@ def test_fault_is_never_made_longer_than_the_scenario_says(read):
 
 def test_fault_of_replicas_is_not_tested_on_a_machine_without_one(read, monkeypatch):
     pod = SimpleNamespace(spec=SimpleNamespace(node_name="srvk8s-worker01"))
-    monkeypatch.setattr(kinds, "site_pods", lambda _: [pod])
-    session, step = SimpleNamespace(environment=ENVIRONMENT, cluster=None), 'has the fault "replica evicted" for 5 s'
+    monkeypatch.setattr("provisioning.session.site_pods", lambda _: [pod])
+    monkeypatch.setattr(Session, "cluster", None)
+    session, step = Session(ENVIRONMENT, None), 'has the fault "replica evicted" for 5 s'
     assert plan_rounds(session, *read(write(f'When "srvk8s-worker01" {step}')), FACTS, 1)
     with pytest.raises(NotTested, match="no replica runs there"):
         plan_rounds(session, *read(write(f'When "srvdbm01" {step}')), FACTS, 1)

@@ -215,9 +215,7 @@ MUTATIONS = (
         "kube-proxy-not-syncing-on-one-node",
         ("Pods on all workers reach a Service",),
         "expected one of the Pods behind the Service to answer",
-        run_on(
-            last_worker, scripts.signal_container("kube-proxy", "STOP"), scripts.signal_container("kube-proxy", "CONT")
-        ),
+        run_on(last_worker, *scripts.freeze_container("kube-proxy")[:2]),
         may=("P4",),
     ),
     Mutation(
