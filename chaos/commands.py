@@ -273,7 +273,7 @@ def _report_errors() -> Iterator[None]:
 
 
 def _run_drill(
-    session: AnySession,
+    session: Session | SiteSession,
     healer: "subprocess.Popen[str]",
     drill: Drill,
     seed: int,

@@ -35,13 +35,7 @@ from chaos.budgets import (
     worker_disk_full_budgets,
 )
 from chaos.faults.selection import HOST
-from results.services import (
-    API,
-    DATA,
-    PAGES,
-    VISITORS,
-    WRITES,
-)
+from results.services import API, DATA, PAGES, VISITORS, WRITES
 from results.timers import Budget, data_node_killed, data_node_unreachable, outage_until_restart, service_restart
 
 # By default, NDB saves so often what it has confirmed from memory (its manual, TimeBetweenGlobalCheckpoints).

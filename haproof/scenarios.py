@@ -78,19 +78,13 @@ def _prepare_provider(env: str, arguments: Sequence[str], *, install: bool, yes:
     if is_existing_site(env):
         return
     environment = load_environment(path)
-    provider = _load_provider(environment.hypervisor.provider)
+    provider = None
+    with suppress(ProviderError):  # opening the target reports it
+        provider = environment.hypervisor.provider and import_provider(environment.hypervisor.provider)
     if install and (offer := getattr(provider, "offer_installation", None)):
         offer(lambda what: _confirm(what, yes=yes))
     if f"--chaos={environment.name}" in arguments and (warn := getattr(provider, "warn_before_drills", None)):
         warn(environment)
-
-
-def _load_provider(package: str | None) -> object:
-    """None if there is none."""
-    if package:
-        with suppress(ProviderError):  # opening the target reports it
-            return import_provider(package)
-    return None
 
 
 def _confirm(what: str, *, yes: bool) -> bool:

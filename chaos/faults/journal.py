@@ -11,7 +11,7 @@ from typing import Any
 
 from chaos.faults.cutoff import CUTOFFS
 from chaos.faults.drain import DRAIN
-from chaos.faults.kinds import KINDS, FaultKind
+from chaos.faults.kinds import KINDS
 from chaos.faults.kinds import PendingHeal as PendingHeal  # noqa: PLC0414 - also imported from here
 from clients.proxmox import PARSE_ERRORS
 from common import atomic_file
@@ -20,6 +20,7 @@ from environments.model import Machine
 from environments.site import SiteMachine
 from provisioning.any_session import AnySession
 
+ALL_KINDS = {**KINDS, **CUTOFFS, DRAIN.name: DRAIN}
 ROW = re.compile(rb"\[[^][]+]")
 
 
@@ -133,7 +134,7 @@ def undo_faults(
     # A drain needs only the name of its node, which may be newer than the list of machines.
     nodes = [SiteMachine.model_construct(name=one.name) for one in faults if one.fault == DRAIN.name and one.name]
     by_id = {machine.vmid or machine.name: machine for machine in (*nodes, *session.environment.machines)}
-    known = {one: by_id[key] for one in faults if (key := one.vmid or one.name) in by_id and one.fault in _get_kinds()}
+    known = {one: by_id[key] for one in faults if (key := one.vmid or one.name) in by_id and one.fault in ALL_KINDS}
     healed = dict[PendingHeal, str]()
     failed = [
         f"{one.fault} of {one.label} is NOT undone: the environment has no such machine, or there is no "
@@ -142,7 +143,7 @@ def undo_faults(
         if one not in known
     ]
     for down in (True, False):
-        group = [one for one in known if _get_kinds()[one.fault].takes_down is down]
+        group = [one for one in known if ALL_KINDS[one.fault].takes_down is down]
         with ThreadPoolExecutor(max(1, len(group))) as pool:
             errors = dict(zip(group, pool.map(lambda one: _undo(session, one, known[one]), group), strict=True))
         healed |= {one: f"{one.fault} of {one.host or known[one].name}" for one in group if not errors[one]}
@@ -152,7 +153,7 @@ def undo_faults(
 
 def takes_down(faults: Sequence[PendingHeal]) -> bool:
     """Whether one of these faults keeps a machine down."""
-    return any(kind.takes_down for one in faults if (kind := _get_kinds().get(one.fault)))
+    return any(kind.takes_down for one in faults if (kind := ALL_KINDS.get(one.fault)))
 
 
 def _from_row(row: list[Any]) -> PendingHeal:
@@ -164,13 +165,9 @@ def _to_row(one: PendingHeal) -> list[str | int]:
     return [one.fault, one.vmid, *([one.host, one.name] if one.name else filter(None, [one.host]))]
 
 
-def _get_kinds() -> dict[str, FaultKind]:
-    return {**KINDS, **CUTOFFS, DRAIN.name: DRAIN}
-
-
 def _undo(session: AnySession, pending: PendingHeal, machine: Machine) -> str:
     """Undo one fault; returns why it failed and how to do it manually, or an empty text."""
-    kind = _get_kinds()[pending.fault].on(pending.host)
+    kind = ALL_KINDS[pending.fault].on(pending.host)
     try:
         kind.heal(session, machine)
         problem = kind.find_leftover(session, machine)

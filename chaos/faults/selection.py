@@ -3,6 +3,7 @@
 import difflib
 import random
 from collections.abc import Callable, Collection, Mapping
+from operator import methodcaller
 
 from common.errors import CommandError
 from environments.model import Machine
@@ -24,10 +25,6 @@ def _workers_with_replica(roles: RoleSnapshot) -> list[Machine]:
     return [machine for machine in roles.with_role(Role.WORKER) if roles.replicas.get(machine.name)]
 
 
-def _all_of(role: Role) -> Callable[[RoleSnapshot], list[Machine]]:
-    return lambda roles: roles.with_role(role)
-
-
 def _group(name: str) -> Callable[[RoleSnapshot], list[Machine]]:
     return lambda roles: [
         machine for machine in roles.machines if (spec := ROLES.get(machine.role)) and spec.group == name
@@ -42,7 +39,7 @@ def _one_of_each_role_with_log_disk(roles: RoleSnapshot) -> list[Machine]:
 
 # The machines that match each selector; `select_machines` picks as many as needed.
 CANDIDATES: Mapping[str, Callable[[RoleSnapshot], list[Machine]]] = {
-    **{ROLES[role].selector: _all_of(role) for role in Role},
+    **{ROLES[role].selector: methodcaller("with_role", role) for role in Role},
     "API endpoint": lambda roles: roles.named(roles.endpoint),
     "API endpoint that announces": lambda roles: [m for m in roles.named(roles.endpoint) if m.name == roles.announcer],
     "other master": lambda roles: [m for m in roles.with_role(Role.CONTROL_PLANE) if m.name != roles.endpoint],

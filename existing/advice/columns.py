@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from common.grouping import group_pairs
 from existing.cluster.disruption import list_drain_blockers
 from existing.cluster.machines import SiteUnclear
 from existing.cluster.objects import ClusterObjects, get_labels, get_name
@@ -46,9 +47,8 @@ def list_columns(objects: ClusterObjects, nodes: Sequence[str], label: str | Non
 
 def _iterate_groups(objects: ClusterObjects, label: str | None) -> Iterator[tuple[str, tuple[str, ...]]]:
     """One zone that has all nodes is no fault to test."""
-    key, groups = ZONE if label is None else label, dict[str, list[str]]()
-    for node in (one for one in objects.nodes if key in get_labels(one)):
-        groups.setdefault(get_labels(node)[key], []).append(get_name(node))
+    key = ZONE if label is None else label
+    groups = group_pairs((get_labels(node)[key], get_name(node)) for node in objects.nodes if key in get_labels(node))
     if label and not groups:
         raise SiteUnclear("--group-by", f"no node has the label {label} of --group-by")
     for value, nodes in sorted(groups.items()):

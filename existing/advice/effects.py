@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
+from common.grouping import group_pairs
 from common.text import limit_list
 from existing.cluster.facts import Timer
 from existing.rules import Rule
@@ -96,9 +97,7 @@ class Prediction:
 
     def list_possibilities(self) -> list[str]:
         """Each possible loss, with all that would cause it."""
-        needs: dict[str, list[str]] = {}
-        for name, one in self.possible:
-            needs.setdefault(one.loss.brief, []).append(name)
+        needs = group_pairs((one.loss.brief, name) for name, one in self.possible)
         return [f"{loss}, if it needs {' or '.join(limit_list(names, UNKNOWNS_MAX))}" for loss, names in needs.items()]
 
     def list_reasons(self) -> list[str]:

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 
 from clients.kubeconfig import ClusterReader
+from common.grouping import group_pairs
 from common.text import limit_list
 from environments.site import ExistingSite, SiteMachine
 from existing.advice.columns import Column, list_columns
@@ -108,10 +109,7 @@ class Overview:
 
     def index_general(self) -> dict[str, list[str]]:
         """The applications to which each doubt about all nodes applies."""
-        names: dict[str, list[str]] = {}
-        for text, name in ((text, row.name) for row in self.rows for text in row.general):
-            names.setdefault(text, []).append(name)
-        return names
+        return group_pairs((text, row.name) for row in self.rows for text in row.general)
 
 
 def survey_cluster(

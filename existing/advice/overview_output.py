@@ -8,6 +8,7 @@ from pathlib import Path
 
 from certificate.output.page import templates
 from common.command import spell
+from common.grouping import group_pairs
 from common.text import WIDTH, escape_line, fill, limit_list
 from existing.advice.columns import Column
 from existing.advice.effects import Prediction
@@ -55,9 +56,7 @@ def format_overview(overview: Overview, page: Path, verdict: str = "") -> Iterat
     ):
         if lines := list(block):
             yield from (*lines, "")
-    outside: dict[str, list[str]] = {}
-    for address, name in ((address, row.name) for row in overview.rows for address in row.outside):
-        outside.setdefault(address, []).append(name)
+    outside = group_pairs((address, row.name) for row in overview.rows for address in row.outside)
     for address, names in outside.items():
         yield fill(f"{address}, which is no node's own address, is needed by {_join(names)}.", "", "  ")
     yield fill(f"Not examined: {'; '.join(overview.unexamined)}.", "", "  ")
@@ -128,9 +127,7 @@ def _format_room(columns: Sequence[Column]) -> Iterator[str]:
     shown = [one for one in known if not one.is_group][:SHOWN_MAX] + [one for one in known if one.is_group][:SHOWN_MAX]
     if shown:
         yield from _format_table([ROOM_HEADINGS, *((one.name, *format_room(one), str(one.pending)) for one in shown)])
-    nodes: dict[str, list[str]] = {}
-    for budget, name in ((budget, one.name) for one in columns for budget in one.blockers):
-        nodes.setdefault(budget, []).append(name)
+    nodes = group_pairs((budget, one.name) for one in columns for budget in one.blockers)
     for budget, names in nodes.items():
         yield fill(f"The disruption budget {budget} would block a drain of {_join(names)}.", "", "  ")
 

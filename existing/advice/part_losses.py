@@ -174,10 +174,8 @@ class PartLosses:
                 if not lost.terms:
                     return replace(lost, subject=f"{subject}, and its operator {operator.name}")
                 waits, rules = lost.terms, [*rules, *lost.rules]
-                subject, reason = (
-                    f"{subject}, after its operator",
-                    f"that is back after {lost.length_s:.0f} s; {reason}",
-                )
+                subject = f"{subject}, after its operator"
+                reason = f"that is back after {lost.length_s:.0f} s; {reason}"
         return Effect(subject, 1, {**waits, **dict(takeover.steps)} if takeover.steps else None, reason, tuple(rules))
 
     def _lose_members(self, part: Part, count: int, down: Collection[str]) -> Effect:

@@ -53,10 +53,8 @@ def mend_placement(site: ExistingSite, facts: SiteFacts, outages: Mapping[str, t
     for part in (one for one in facts.parts if one.name in outages and one.mobility):
         machine, effect = outages[part.name]
         if rule := next((one for one in effect.rules if one in REMEDIES), None):
-            (change, words, price), namespace = (
-                REMEDIES[rule],
-                part.mobility.owner.partition("/")[0] if part.mobility else "",
-            )
+            change, words, price = REMEDIES[rule]
+            namespace = part.mobility.owner.partition("/")[0] if part.mobility else ""
             yield Remedy(
                 outage_s=effect.length_s,
                 distance=measure_distance(facts, part.name),

@@ -145,11 +145,9 @@ class Predictor:
         if takeover.rule is Rule.METALLB:
             speakers = sum(machine.role != OTHER for machine in self.facts.machines)
             return {"MetalLB moves it": Timer(length_s=2 * Timers.probe_s + suspicion_s(Timers(), speakers))}
-        return (
-            {"keepalived moves it": Timer(length_s=VRRP_S)}
-            if takeover.rule is Rule.KEEPALIVED
-            else dict(takeover.steps)
-        )
+        if takeover.rule is Rule.KEEPALIVED:
+            return {"keepalived moves it": Timer(length_s=VRRP_S)}
+        return dict(takeover.steps)
 
     @cached_property
     def _entrance(self) -> str:

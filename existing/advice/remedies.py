@@ -45,11 +45,8 @@ class Adviser:
     """Finds the remedies for the site of a predictor."""
 
     def __init__(self, predictor: Predictor) -> None:
-        self._predictor, self._site, self._facts = (
-            predictor,
-            predictor.facts.pin_context(predictor.site),
-            predictor.facts,
-        )
+        self._predictor, self._facts = predictor, predictor.facts
+        self._site = predictor.facts.pin_context(predictor.site)
         self._patcher = Patcher(self._site, self._facts)
         self._weak_points = list_weak_points(self._facts)
 

@@ -3,6 +3,7 @@
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
+from common.grouping import group_pairs
 from common.text import fill
 from existing.advice.effects import Prediction
 from existing.cluster.facts import Remedy, SiteFacts
@@ -26,9 +27,8 @@ def format_check(facts: SiteFacts, problems: Sequence[tuple[str, str]]) -> Itera
 
 def format_predictions(predictions: Mapping[str, Prediction]) -> Iterator[str]:
     """The worst first; machines with the same prediction share a paragraph."""
-    names: dict[tuple[str, ...], list[str]] = {}
-    for name, one in sorted(predictions.items(), key=lambda item: item[1].rank, reverse=True):
-        names.setdefault((str(one.loss), *one.list_reasons()), []).append(name)
+    ranked = sorted(predictions.items(), key=lambda item: item[1].rank, reverse=True)
+    names = group_pairs(((str(one.loss), *one.list_reasons()), name) for name, one in ranked)
     for (loss, *effects), machines in names.items():
         yield fill(f"Without {' or '.join(machines)}: {loss}", "", "  ")
         yield from (fill(f"- {effect}", "", "  ") for effect in effects)

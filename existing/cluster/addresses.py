@@ -98,14 +98,10 @@ def _may_announce(objects: ClusterObjects) -> bool:
 
 @once_per_cluster
 def _list_speakers(objects: ClusterObjects) -> tuple[str, ...]:
-    groups = (
-        pods for owner, pods in objects.groups.items() if re.search("metallb.*speaker", f"{owner} {_image(pods)}")
-    )
-    return list_nodes(next(groups, []))
-
-
-def _image(pods: Sequence[Item]) -> str:
-    return str(pods[0]["spec"]["containers"][0].get("image"))
+    for owner, pods in objects.groups.items():
+        if re.search("metallb.*speaker", f"{owner} {pods[0]['spec']['containers'][0].get('image')}"):
+            return list_nodes(pods)
+    return ()
 
 
 def _list_metallb_holders(objects: ClusterObjects, service: str) -> Iterator[str]:

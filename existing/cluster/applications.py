@@ -17,7 +17,7 @@ from existing.cluster.objects import (
 )
 from existing.cluster.products.programs import PROXIES, WORDPRESS, is_store, runs
 from existing.cluster.references import list_named_services
-from existing.cluster.routes import list_published_workloads, list_routes
+from existing.cluster.routes import list_controllers, list_published_workloads, list_routes
 from existing.cluster.tunnels import list_tunnels
 from existing.cluster.volumes import index_claim_users
 
@@ -47,7 +47,7 @@ def list_applications(objects: ClusterObjects) -> list[Application]:
         for service in sorted(route.services)
         for host in [min(route.hosts or [""], key=lambda host: "*" in host) or _get_node_address(objects)]
     ]
-    controllers = {get_owner(pods[0]) for route in routed if (pods := route.find_pods())}
+    controllers = list_controllers(objects)
     applications: dict[str, Application] = {}
     for service, url in (*published, *_list_tunnelled(objects), *_list_exposed(objects)):
         workload = find_workload(objects, service)
@@ -60,11 +60,11 @@ def find_routed_workloads(objects: ClusterObjects, url: str) -> tuple[list[str],
     """Those to which the cluster sends `url`, and whether by its own host instead of a route for any host."""
     parts = urlsplit(url)
     host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
-    routes = list(list_routes(objects))
+    routes = list_routes(objects)
     ranked = [(rank, route) for route in routes if route.services and (rank := route.rank(host, parts.path))]
     best = max((rank for rank, _ in ranked), default=(0, 0))
     routed = [name for rank, route in ranked if rank == best for name in sorted(route.services)]
-    controllers = {get_owner(pods[0]) for route in routes if (pods := route.find_pods())}
+    controllers = list_controllers(objects)
     direct = [name for name, public in _list_tunnelled(objects) if fnmatchcase(host, public.removeprefix("https://"))]
     direct += [name for name, service in objects.services.items() if _listens(service, host, port)]
     direct = [name for name in direct if find_workload(objects, name) not in controllers]

@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.annotations import MEMBERS_NEEDED
 from existing.cluster.facts import Part, PartKind, Question
 from existing.cluster.objects import (
@@ -83,10 +84,8 @@ def _find_own_database(objects: ClusterObjects, workload: str) -> str:
 @once_per_cluster
 def _index_databases(objects: ClusterObjects) -> dict[str, list[str]]:
     """The workloads of known database servers that have a Service, by their release."""
-    databases: dict[str, list[str]] = {}
-    for owner in (one for one in objects.services_of if is_store(objects.groups[one][0])):
-        databases.setdefault(get_release(objects.groups[owner][0]), []).append(owner)
-    return databases
+    pods = {owner: objects.groups[owner][0] for owner in objects.services_of}
+    return group_pairs((get_release(pod), owner) for owner, pod in pods.items() if is_store(pod))
 
 
 def add_database(collector: PartCollector, host: str, workload: Part) -> Part:

@@ -95,9 +95,8 @@ class Dependencies:
         """Note the annotation that would settle the doubts, if there are any."""
         names = [remove_kind(one) if one in self._objects.groups else one for one in self._collector.suspects.values()]
         if names or self._has_hidden_address:
-            changes = ["keep only the names that it really needs"] * bool(names) + [
-                "add the hosts in its Secrets"
-            ] * self._has_hidden_address
+            changes = ["keep only the names that it really needs"] * bool(names)
+            changes += ["add the hosts in its Secrets"] * self._has_hidden_address
             instruction = f"For {remove_kind(self._site.name)}, {', and '.join(changes)}"
             question = Question(
                 target=self._site.name, annotation=NEEDS, value=",".join(sorted(names)), instruction=instruction
@@ -162,10 +161,8 @@ class Dependencies:
     def _list_unnamed(self, owner: str) -> list[tuple[str, list[Item]]]:
         """Services of its namespace that a Secret, a file on a volume or a default in its image may name."""
         pod = self._objects.groups[owner][0]
-        variables, services = (
-            list_secret_addresses(pod),
-            _index_internal_services(self._objects).get(get_namespace(pod), []),
-        )
+        variables = list_secret_addresses(pod)
+        services = _index_internal_services(self._objects).get(get_namespace(pod), [])
         if (is_store(pod) or has_voting_members(pod)) and not variables:  # its Secrets have passwords
             return []
         if is_hidden := bool(variables) or has_secret_settings(pod):

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.objects import (
     ClusterObjects,
     get_labels,
@@ -38,9 +39,7 @@ def list_drain_blockers(
     objects: ClusterObjects, list_destinations: Callable[[Item], Sequence[str]]
 ) -> dict[str, list[str]]:
     """By node: the budgets that allow fewer evictions than its drain needs. Two budgets of a Pod allow none."""
-    budgets: dict[str, list[Item]] = {}
-    for budget in (one for one in list_budgets(objects) if not is_lifted_by_operator(one)):
-        budgets.setdefault(get_namespace(budget), []).append(budget)
+    budgets = group_pairs((get_namespace(one), one) for one in list_budgets(objects) if not is_lifted_by_operator(one))
     staying, blockers = Counter[tuple[str, str]](), dict[str, dict[str, None]]()
     for pod in (one for one in objects.pods if get_namespace(one) in budgets and is_drained(one)):
         own, (node,) = [one for one in budgets[get_namespace(pod)] if protects(one, pod)], list_nodes([pod])

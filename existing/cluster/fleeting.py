@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from environments.site import ExistingSite
 from existing.cluster.annotations import DISPOSABLE_VOLUMES, read_words
 from existing.cluster.disruption import is_drained
@@ -68,10 +69,7 @@ def _iterate_losses(
 
 def _group_containers(pod: Item, *, is_wordpress: bool) -> dict[Program, list[Item]]:
     """By the programs that haproof knows."""
-    programs: dict[Program, list[Item]] = {}
-    for container in pod["spec"]["containers"]:
-        if program := recognise(container):
-            programs.setdefault(program, []).append(container)
+    programs = group_pairs((program, one) for one in pod["spec"]["containers"] if (program := recognise(one)))
     if is_wordpress:
         programs.setdefault(WORDPRESS, pod["spec"]["containers"])
     return programs

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.database import add_server
 from existing.cluster.dependencies import Dependencies
 from existing.cluster.facts import Need, Part, PartKind
@@ -30,10 +31,10 @@ def describe_need(objects: ClusterObjects, name: str) -> Need:
 
 def list_registries(objects: ClusterObjects, parts: Sequence[Part]) -> tuple[Need, ...]:
     """Those in the cluster from which a new Pod of these parts has to pull an image, with all that they need."""
-    clients: dict[str, list[str]] = {}
-    for mobility in (part.mobility for part in parts if part.mobility and not part.is_stuck):
-        for host in _list_pulled_hosts(objects, mobility.owner, mobility.destinations):
-            clients.setdefault(host, []).append(mobility.owner)
+    moving = [(one.owner, one.destinations) for part in parts if (one := part.mobility) and not part.is_stuck]
+    clients = group_pairs(
+        (host, owner) for owner, nodes in moving for host in _list_pulled_hosts(objects, owner, nodes)
+    )
     return tuple(
         need.model_copy(update={"clients": tuple(owners)})
         for host, owners in clients.items()

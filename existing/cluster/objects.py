@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from clients.kubeconfig import ClusterReader, ClusterUnreadable, Item
+from common.grouping import group_pairs
 
 WORKLOAD_KINDS = ("deployment", "statefulset", "daemonset")
 MICROK8S_SERVER = "node.kubernetes.io/microk8s-controlplane"
@@ -60,10 +61,7 @@ class ClusterObjects:
     @cached_property
     def groups(self) -> dict[str, list[Item]]:
         """`pods` by their owners."""
-        groups: dict[str, list[Item]] = {}
-        for pod in self.pods:
-            groups.setdefault(get_owner(pod), []).append(pod)
-        return groups
+        return group_pairs((get_owner(pod), pod) for pod in self.pods)
 
     @cached_property
     def services(self) -> dict[str, Item]:
@@ -94,12 +92,12 @@ class ClusterObjects:
     @cached_property
     def _pods_by_label(self) -> dict[tuple[str, str, str], list[Item]]:
         """By namespace, key and value; under the empty namespace, those of all."""
-        pods: dict[tuple[str, str, str], list[Item]] = {}
-        for pod in self.pods:
-            for label in get_labels(pod).items():
-                for namespace in {"", get_namespace(pod)}:
-                    pods.setdefault((namespace, *label), []).append(pod)
-        return pods
+        return group_pairs(
+            ((namespace, *label), pod)
+            for pod in self.pods
+            for label in get_labels(pod).items()
+            for namespace in {"", get_namespace(pod)}
+        )
 
     def list_optional(self, version: str, resource: str, *, is_needed: bool = True) -> list[Item]:
         """The objects of all namespaces. A missing right is noted in `unread` only if the resource `is_needed`."""
@@ -191,11 +189,8 @@ class ClusterObjects:
     @cached_property
     def services_of(self) -> dict[str, list[str]]:
         """The Services that lead to each workload."""
-        services: dict[str, list[str]] = {}
-        for name in self.services:
-            for owner in dict.fromkeys(map(get_owner, self.list_backends(name))):
-                services.setdefault(owner, []).append(name)
-        return services
+        owners = {name: dict.fromkeys(map(get_owner, self.list_backends(name))) for name in self.services}
+        return group_pairs((owner, name) for name in owners for owner in owners[name])
 
     @cached_property
     def _endpoints(self) -> dict[str, list[Item]]:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.objects import (
     ClusterObjects,
     get_name,
@@ -135,8 +136,4 @@ def list_named_services(objects: ClusterObjects, owner: str) -> list[str]:
 @once_per_cluster
 def index_clients(objects: ClusterObjects) -> dict[str, list[str]]:
     """The workloads that name each Service."""
-    clients: dict[str, list[str]] = {}
-    for owner in objects.groups:
-        for service in list_named_services(objects, owner):
-            clients.setdefault(service, []).append(owner)
-    return clients
+    return group_pairs((service, owner) for owner in objects.groups for service in list_named_services(objects, owner))

@@ -2,9 +2,9 @@
 
 from clients.kubeconfig import Item
 from existing.cluster.addresses import list_exposed_workloads
-from existing.cluster.objects import ClusterObjects, get_labels, get_namespace, get_owner, once_per_cluster
+from existing.cluster.objects import ClusterObjects, get_labels, get_namespace, once_per_cluster
 from existing.cluster.products.programs import is_store
-from existing.cluster.routes import list_published_workloads, list_routes
+from existing.cluster.routes import list_controllers, list_published_workloads
 
 LABELS = ("app.kubernetes.io/instance", "release", "app.kubernetes.io/part-of")
 
@@ -36,7 +36,6 @@ def has_application(objects: ClusterObjects, store: Item) -> bool:
 @once_per_cluster
 def _list_homes(objects: ClusterObjects) -> set[str]:
     """The releases and the namespaces that publish an application. An ingress controller or a database is none."""
-    controllers = {get_owner(pods[0]) for route in list_routes(objects) if (pods := route.find_pods())}
-    owners = {*list_published_workloads(objects), *list_exposed_workloads(objects)} - controllers
+    owners = {*list_published_workloads(objects), *list_exposed_workloads(objects)} - list_controllers(objects)
     pods = [pod for owner in owners if not is_store(pod := objects.groups[owner][0])]
     return {*map(get_namespace, pods), *map(get_release, pods)} - {""}

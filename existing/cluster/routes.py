@@ -1,12 +1,13 @@
 """Ingresses, HTTPRoutes and Traefik's IngressRoutes, and the Pods that carry them out."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from functools import partial
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.objects import (
     ClusterObjects,
     get_annotations,
@@ -60,32 +61,28 @@ class WebRoute:
         return (max(ranks), len(self.path)) if ranks and is_below else None
 
 
-def list_routes(objects: ClusterObjects) -> Iterator[WebRoute]:
-    """Of all namespaces."""
-    yield from _read_routes(objects)
-
-
 @once_per_cluster
-def _read_routes(objects: ClusterObjects) -> list[WebRoute]:
+def list_routes(objects: ClusterObjects) -> Sequence[WebRoute]:
+    """Of all namespaces."""
     return [*_list_ingresses(objects), *_list_http_routes(objects), *_list_traefik_routes(objects)]
 
 
 @once_per_cluster
 def index_routes(objects: ClusterObjects) -> dict[str, list[WebRoute]]:
     """By each of their hosts and of their Services."""
-    routes: dict[str, list[WebRoute]] = {}
-    for route in list_routes(objects):
-        for key in (*route.hosts, *route.services):
-            routes.setdefault(key, []).append(route)
-    return routes
+    return group_pairs((key, route) for route in list_routes(objects) for key in (*route.hosts, *route.services))
+
+
+def list_controllers(objects: ClusterObjects) -> set[str]:
+    """The workloads that carry out routes."""
+    return {get_owner(pods[0]) for route in list_routes(objects) if (pods := route.find_pods())}
 
 
 @once_per_cluster
 def list_published_workloads(objects: ClusterObjects) -> set[str]:
     """Those that a route leads to, and the controllers."""
-    routes = list(list_routes(objects))
-    pods = [objects.list_backends(service) for route in routes for service in route.services]
-    return {get_owner(own[0]) for own in (*pods, *(route.find_pods() for route in routes)) if own}
+    backends = [objects.list_backends(service) for route in list_routes(objects) for service in route.services]
+    return {get_owner(pods[0]) for pods in backends if pods} | list_controllers(objects)
 
 
 def _name_services(route: Item, references: list[Item]) -> set[str]:
@@ -128,10 +125,8 @@ def _list_traefik_routes(objects: ClusterObjects) -> Iterator[WebRoute]:
             is_encrypted = "tls" in item["spec"] or "websecure" in item["spec"].get("entryPoints", [])
             for rule in item["spec"].get("routes", []):
                 texts = re.findall("`(.*?)`", rule.get("match", ""))
-                hosts, path = (
-                    [one for one in texts if one[:1] != "/"],
-                    min((t for t in texts if t[:1] == "/"), default=""),
-                )
+                hosts = [one for one in texts if one[:1] != "/"]
+                path = min((one for one in texts if one[:1] == "/"), default="")
                 own = [one for one in rule.get("services", []) if "@" not in one.get("name", "")]
                 names = {name.replace("/", "-") for name in _name_services(item, rule.get("middlewares") or [])}
                 place = _cut_path(path), is_encrypted, partial(_list_middleware_guards, objects, names)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.facts import Volume
 from existing.cluster.objects import (
     ClusterObjects,
@@ -42,11 +43,13 @@ def list_volumes(objects: ClusterObjects, pods: Iterable[Item]) -> tuple[Volume,
 @once_per_cluster
 def index_claim_users(objects: ClusterObjects) -> dict[str, list[str]]:
     """The workloads that mount each claim, by its `NAMESPACE/NAME`."""
-    users: dict[str, list[str]] = {}
-    for owner, (pod, *_) in objects.groups.items():
-        for volume in (one for one in pod["spec"].get("volumes", []) if "persistentVolumeClaim" in one):
-            users.setdefault(f"{get_namespace(pod)}/{volume['persistentVolumeClaim']['claimName']}", []).append(owner)
-    return users
+    return group_pairs((claim, owner) for owner, (pod, *_) in objects.groups.items() for claim in _list_claims(pod))
+
+
+def _list_claims(pod: Item) -> list[str]:
+    """As `NAMESPACE/NAME`."""
+    claims = (one["persistentVolumeClaim"] for one in pod["spec"].get("volumes", []) if "persistentVolumeClaim" in one)
+    return [f"{get_namespace(pod)}/{claim['claimName']}" for claim in claims]
 
 
 def get_source(pod: Item, mount: Item) -> Item:
@@ -103,12 +106,7 @@ def _is_attached(objects: ClusterObjects, volume: Volume, source: Item) -> bool:
 
 def list_persistent_volumes(objects: ClusterObjects, pod: Item) -> list[Item]:
     """Those to which the Pod's claims are bound, as far as they can be listed."""
-    names = [
-        one["persistentVolumeClaim"]["claimName"]
-        for one in pod["spec"].get("volumes", [])
-        if "persistentVolumeClaim" in one
-    ]
-    claims = filter(None, (_index(objects, "v1", CLAIMS).get(f"{get_namespace(pod)}/{name}") for name in names))
+    claims = filter(None, (_index(objects, "v1", CLAIMS).get(name) for name in _list_claims(pod)))
     return list(filter(None, (_index(objects, "v1", VOLUMES).get(one["spec"].get("volumeName", "")) for one in claims)))
 
 

@@ -202,7 +202,7 @@ def test_journal_and_its_folder_are_synced(tmp_path: Path, monkeypatch: pytest.M
 
     monkeypatch.setattr(os, "fsync", sync)
     journal.add([PendingHeal("power cut", MACHINES[0].vmid)])
-    assert synced == [(str(tmp_path / "broken.new"), 0), (str(tmp_path), 1)]
+    assert synced == [(str(tmp_path / ".broken.json.new"), 0), (str(tmp_path), 1)]
 
 
 def test_heal_waits_for_running_power_task(tmp_path: Path, fakes: Fakes) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.facts import Danger, Part, PartKind, Risk, Start, Takeover, Timer, Volume
 from existing.cluster.objects import ClusterObjects, get_owner, list_nodes, once_per_cluster
 from existing.cluster.volumes import read_attributes
@@ -44,11 +45,9 @@ def list_parts(objects: ClusterObjects, volume: Volume) -> Iterator[Part]:
 @once_per_cluster
 def _index_replicas(objects: ClusterObjects) -> dict[str, list[str]]:
     """The nodes of the good copies of each volume."""
-    nodes: dict[str, list[str]] = {}
-    for spec in (one.get("spec", {}) for one in objects.list_optional(VERSION, "replicas")):
-        if spec.get("nodeID") and not spec.get("failedAt"):
-            nodes.setdefault(spec.get("volumeName"), []).append(spec["nodeID"])
-    return nodes
+    specs = (one.get("spec", {}) for one in objects.list_optional(VERSION, "replicas"))
+    good = (spec for spec in specs if spec.get("nodeID") and not spec.get("failedAt"))
+    return group_pairs((spec.get("volumeName"), spec["nodeID"]) for spec in good)
 
 
 def list_risks(objects: ClusterObjects, volumes: Sequence[Volume]) -> Iterator[Risk]:

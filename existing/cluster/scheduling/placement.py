@@ -4,8 +4,9 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
-from functools import cached_property
+from functools import cache, cached_property
 
+from common.grouping import group_pairs
 from existing.cluster.objects import ClusterObjects, get_labels, get_name
 from existing.cluster.scheduling.nodes import BARRING, list_selected_nodes, list_tolerated_nodes, tolerates_all
 from existing.cluster.scheduling.resources import Amounts, is_limited, read_offers
@@ -32,15 +33,14 @@ class Layout:
         self.residents = [one for one in residents if one.node in self.labels]
         self.on: dict[str, list[Resident]] = {node: [] for node in self.labels}
         self.free = {node: dict(offer) for node, offer in self.offers.items()}
-        self._in_namespace: dict[str, list[Resident]] = {}
+        self._in_namespace = group_pairs((one.shape.namespace, one) for one in self.residents)
         for one in self.residents:
             self.on[one.node].append(one)
-            self._in_namespace.setdefault(one.shape.namespace, []).append(one)
             _subtract(self.free[one.node], one.shape.requests)
         self.priority_min = min((one.shape.priority for one in self.residents), default=0)
         self.repelling = [one for one in self.residents if one.shape.anti_affinity]
         self._related: dict[Shape, list[Resident]] = {}
-        self._relations: dict[Shape, _Relations] = {}
+        self.is_related = cache(is_related)
 
     def list_related(self, shape: Shape) -> list[Resident]:
         """The Pods that a rule between Pods relates to this one."""
@@ -52,12 +52,6 @@ class Layout:
             self._related[shape] = [one for one in {*near, *self.repelling} if is_related(shape, one.shape)]
         return self._related[shape]
 
-    def get_relations(self, shape: Shape) -> "_Relations":
-        """`is_related` for this shape and any other."""
-        if shape not in self._relations:
-            self._relations[shape] = _Relations(shape)
-        return self._relations[shape]
-
     def get_domain(self, node: str, key: str) -> Domain:
         """The value is None on a node without that label."""
         return key, self.labels[node].get(key)
@@ -67,14 +61,6 @@ def is_related(shape: Shape, other: Shape) -> bool:
     """Whether the place of the other Pod matters to a rule between Pods, when `shape` is scheduled."""
     is_counted = any(spread.matches(other) for spread in shape.spreads)
     return is_counted or shape.attracts(other) or bool(shape.list_separating_keys(other))
-
-
-class _Relations(dict[Shape, bool]):
-    def __init__(self, shape: Shape) -> None:
-        self._shape = shape
-
-    def __missing__(self, other: Shape) -> bool:
-        return self.setdefault(other, is_related(self._shape, other))
 
 
 def _subtract(free: dict[str, int], requests: Amounts, count: int = 1) -> None:
@@ -113,8 +99,8 @@ class Placement:
 
     def list_related(self, shape: Shape) -> list[Resident]:
         """The Pods that a rule between Pods relates to this one."""
-        related = self.layout.get_relations(shape)
-        return self._apply(self.layout.list_related(shape), (one for one in self.changes if related[one.shape]))
+        changed = (one for one in self.changes if self.layout.is_related(shape, one.shape))
+        return self._apply(self.layout.list_related(shape), changed)
 
     def _apply(self, before: Sequence[Resident], changed: Iterable[Resident]) -> list[Resident]:
         kept = [one for one in before if one not in self.changes]

@@ -6,6 +6,7 @@ from collections.abc import Collection, Hashable, Iterator, Sequence
 from functools import cached_property
 
 from clients.kubeconfig import Item
+from common.grouping import group_pairs
 from existing.cluster.disruption import list_budgets
 from existing.cluster.objects import ClusterObjects, get_labels, get_name, get_owner, list_nodes, once_per_cluster
 from existing.cluster.products.storage import read_takeover
@@ -110,10 +111,7 @@ class Rescheduler:
     @cached_property
     def spreading(self) -> dict[str, list[Shape]]:
         """The shapes with a topology spread, by namespace."""
-        shapes = defaultdict(list)
-        for shape in (one for one in self._shapes.values() if one.spreads):
-            shapes[shape.namespace].append(shape)
-        return dict(shapes)
+        return group_pairs((shape.namespace, shape) for shape in self._shapes.values() if shape.spreads)
 
     @cached_property
     def open_nodes(self) -> frozenset[str]:
@@ -187,9 +185,8 @@ class _Loss:
         owner, shape = old.shape.owner, self._cluster.renew(old.shape)
         fate, kind = self._fates[owner], owner.split("/")[1]
         if kind in WAITING and owner not in self._cluster.released:
-            fate.miss(
-                1, "its controller waits for the node's return", Rule.STATEFULSET if kind == WAITING[0] else Rule.BOUND
-            )
+            rule = Rule.STATEFULSET if kind == "statefulset" else Rule.BOUND
+            fate.miss(1, "its controller waits for the node's return", rule)
             return None
         if refusal := self._find_refusal(shape):
             fate.miss(1, *refusal)
@@ -211,9 +208,8 @@ class _Loss:
         if reason := admission.explain_refusal(shape.pod):
             return f"the API refuses a new Pod: {reason}", Rule.ADMISSION
         self._waiting_for[shape] = []
-        for hook in (
-            one for one in admission.webhooks.list_closed(shape.pod) if self._lost >= {*list_nodes(one.servers)}
-        ):
+        closed = admission.webhooks.list_closed(shape.pod)
+        for hook in (one for one in closed if self._lost >= {*list_nodes(one.servers)}):
             if hook.blocks_itself:
                 return f"the webhook {hook.service} refuses all new Pods, also its own", Rule.WEBHOOK
             if not (hook.servers or hook.is_conditional):
@@ -229,11 +225,8 @@ class _Loss:
                 fate = self._fates[shape.owner]
                 own = [(self._fates[owner], count) for owner, count in Counter(map(get_owner, servers)).items()]
                 if own and all(one.missing >= count for one, count in own):
-                    fate.miss(
-                        new[shape] + fate.preempted,
-                        f"the webhook {service} does not come back, and refuses all new Pods",
-                        Rule.WEBHOOK,
-                    )
+                    reason = f"the webhook {service} does not come back, and refuses all new Pods"
+                    fate.miss(new[shape] + fate.preempted, reason, Rule.WEBHOOK)
                     fate.depends_on_order |= any(one.depends_on_order for one, _ in own)
                 else:
                     fate.doubts.append(f"how long a new Pod waits for the webhook {service}")

@@ -48,13 +48,10 @@ class Webhooks:
         policies = {get_name(one): one for one in items[POLICIES]}
         for binding in (one for one in items[BINDINGS] if "Deny" in one["spec"]["validationActions"]):
             policy = policies.get(binding["spec"]["policyName"], {"spec": {}})
-            if any(
-                map(_covers_new_pods, (scope := policy["spec"].get("matchConstraints", {})).get("resourceRules", []))
-            ):
-                created, scopes = (
-                    max(map(_get_creation, (policy, binding))),
-                    [scope, binding["spec"].get("matchResources", {})],
-                )
+            scope = policy["spec"].get("matchConstraints", {})
+            if any(map(_covers_new_pods, scope.get("resourceRules", []))):
+                created = max(map(_get_creation, (policy, binding)))
+                scopes = [scope, binding["spec"].get("matchResources", {})]
                 self._validators.append((f"the policy {get_name(policy)}", created, scopes))
 
     def list_closed(self, pod: Item) -> list[Webhook]:
