@@ -61,7 +61,7 @@ DAMAGES = {
 def test_marks_are_healed_whichever_part_of_the_state_is_damaged(served, damage):
     session, state, copy = open_site(served.write_file(ALLOWED)), served.folder / "state", served.folder / "copy"
     Journal(session.state.journal_file).add([PendingHeal(drain.DRAIN.name, 0, name="node3")])
-    for name in ("lock", "healed.txt", "healer.log", "broken.new", "known_hosts"):
+    for name in ("lock", "healed.txt", "healer.log", ".broken.json.new", "known_hosts"):
         (session.state.folder / name).write_text("healed: power cut of node1\n")
     shutil.copytree(state, copy)
     for part in [path.relative_to(copy) for path in copy.rglob("*")]:
