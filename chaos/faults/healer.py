@@ -31,6 +31,7 @@ from common.errors import ActionFailed
 from common.text import escape_line
 from existing.cluster.session import SiteSession, recall_any
 from provisioning.any_session import AnySession
+from provisioning.session import Session
 
 DONE, HEAL = "done\n", "heal\n"  # what the drill writes to the healer's standard input
 NOTHING = "no fault is pending"
@@ -156,7 +157,7 @@ def heal_now(session: AnySession, prepare: Callable[[], None] = lambda: None) ->
     return earlier + "".join(f"healed: {line}\n" for line in healed) or nothing
 
 
-def heal_all(session: AnySession, locked: Callable[[], AbstractContextManager[bool]]) -> list[str]:
+def heal_all(session: Session | SiteSession, locked: Callable[[], AbstractContextManager[bool]]) -> list[str]:
     """Undo all pending faults while the target is `locked`, and delete what the drill wrote; a line for each fault.
 
     Tries until no fault is pending, with growing pauses, and writes each failure to the journal's log. `locked` raises
@@ -173,7 +174,7 @@ def heal_all(session: AnySession, locked: Callable[[], AbstractContextManager[bo
                 if isinstance(session, SiteSession):
                     SiteData(session).delete()
                 elif exclusive:
-                    delete_leftovers(session.require_built())
+                    delete_leftovers(session)
             return healed
         except EnvironmentLocked:
             pass

@@ -338,7 +338,7 @@ state = State(Path(sys.argv[1]))
 def locked(doing, force):
     with state.locked(doing):
         yield True
-healer.recall_any = lambda _: SimpleNamespace(state=state, locked=locked, require_built=lambda: None)
+healer.recall_any = lambda _: SimpleNamespace(state=state, locked=locked)
 healer.delete_leftovers = lambda _: None
 healer.read_marks = lambda _: []
 healer.PAUSE_MIN_S = 0.1
