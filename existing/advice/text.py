@@ -9,8 +9,6 @@ from existing.advice.effects import Prediction
 from existing.cluster.facts import Remedy, SiteFacts
 from existing.cluster.weak_points import describe_site, list_unexamined, list_weak_points
 
-wrap = fill
-
 
 def format_check(facts: SiteFacts, problems: Sequence[tuple[str, str]]) -> Iterator[str]:
     """The weak points, the parts, and what was not examined. `problems` of this run come first, each with its label."""
