@@ -439,7 +439,7 @@ class TargetState(StateReader):
         if not (problems := sorted((nodes_under_pressure(listed, names) | unready).items())):
             return HEALTHY_STATE
         reasons = (f"{name} {'is not Ready' if name in unready else state}" for name, state in problems)
-        return PartState("; ".join(f"{name} {state}" for name, state in problems), reason="; ".join(reasons))
+        return PartState("; ".join(f"{name} {state}" for name, state in problems), phrase="; ".join(reasons))
 
     def _restarts(self, vms: Mapping[int, Vm], pods: Sequence[Mapping[str, Any]]) -> PartState:
         """The Pods that were not started again after their machine lost its power; HEALTHY_STATE if there are none.

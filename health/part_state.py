@@ -1,8 +1,9 @@
 """The state of a part of a target. Decisions read the state's `kind`; the text is for people and for records."""
 
 from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Self, cast
+from typing import Self
 
 NO_RESPONSE = "no answer: "  # prefix of a state that could not be read; the reason follows
 DOWN_PREFIX = "down: "
@@ -24,22 +25,21 @@ class Kind(Enum):
     UNFINISHED = auto()  # haproof stopped waiting before the check had ended
 
 
-class PartState(str):
+@dataclass(frozen=True)
+class PartState:
     """The text of a state, with the same facts as attributes.
 
-    `reason` is the text as a part of a sentence. For kind DOWN, `machines` are down, and `starting` are joining.
+    `phrase` is the `reason`, if that is not the text. For kind DOWN, `machines` are down, and `starting` are joining.
     """
 
-    kind: Kind
-    reason: str
-    machines: tuple[str, ...]
-    starting: tuple[str, ...]
+    text: str
+    kind: Kind = Kind.FAULT
+    phrase: str = ""
+    machines: tuple[str, ...] = ()
+    starting: tuple[str, ...] = ()
 
-    def __new__(cls, text: str, kind: Kind = Kind.FAULT, reason: str = "") -> Self:
-        """`reason` defaults to `text`."""
-        state = super().__new__(cls, text)
-        state.kind, state.reason, state.machines, state.starting = kind, reason or str(text), (), ()
-        return state
+    def __str__(self) -> str:
+        return self.text
 
     @classmethod
     def of(cls, *problems: str, prefix: str = "") -> "PartState":
@@ -55,11 +55,14 @@ class PartState(str):
     def down(cls, names: Iterable[str], starting: Iterable[str] = ()) -> "PartState":
         """The state of a group that lacks the machines `names`, some maybe `starting`; healthy if `names` is empty."""
         names, starting = tuple(names), tuple(starting)
-        if not names:
-            return HEALTHY_STATE
-        state = cls(DOWN_PREFIX + ", ".join(name + STARTING * (name in starting) for name in names), Kind.DOWN)
-        state.machines, state.starting = tuple(name for name in names if name not in starting), starting
-        return state
+        text = DOWN_PREFIX + ", ".join(name + STARTING * (name in starting) for name in names)
+        down = tuple(name for name in names if name not in starting)
+        return cls(text, Kind.DOWN, machines=down, starting=starting) if names else HEALTHY_STATE
+
+    @property
+    def reason(self) -> str:
+        """The text as a part of a sentence."""
+        return self.phrase or self.text
 
     @property
     def is_healthy(self) -> bool:
@@ -89,8 +92,3 @@ TOKEN_REJECTED = PartState.unread("TokenRejected", Kind.TOKEN_REJECTED)
 NO_TABLES = PartState("WordPress finds no tables in its database", Kind.NO_TABLES)
 NO_TUNNEL = PartState("no connection to the tunnel", Kind.NO_TUNNEL)
 NO_ADDRESS = PartState("its name has no address", Kind.NO_ADDRESS)
-
-
-def to_state(value: str) -> PartState:
-    """Narrow the type of a state that was stored as a `str`."""
-    return cast("PartState", value)

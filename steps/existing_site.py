@@ -45,14 +45,14 @@ from existing.cluster.session import SiteSession, open_site
 from existing.cluster.weak_points import explain_one_node
 from health.existing import SiteState
 from health.existing_front_page import FrontPage, read_front_page
-from health.part_state import HEALTHY_STATE, Kind, to_state
+from health.part_state import HEALTHY_STATE, Kind, PartState
 from results.names import VERDICT, name_verdict
 from steps.drills import EXISTING_SITE, DrillRunner, check_finding, whole_again
 from steps.own_drills import MODULE, OwnDrillTest
 
 FILE = "any site"  # in place of a feature file's name
 CHECKS_TIMEOUT_S = 30.0
-STATES = pytest.StashKey[Mapping[str, str]]()
+STATES = pytest.StashKey[Mapping[str, PartState]]()
 PAGE = pytest.StashKey[FrontPage]()  # at the start of the run, if the site has answered
 PREDICTOR = pytest.StashKey[Predictor]()  # as the site was before the first drill
 SITE_PAGE = pytest.StashKey[Path]()
@@ -120,9 +120,9 @@ def _check_parts(parts: tuple[str, ...], session: SiteSession, request: pytest.F
         stash[STATES] = SiteState(session).states(CHECKS_TIMEOUT_S)
     states = {part: state for part, state in stash[STATES].items() if part in parts and state != HEALTHY_STATE}
     wrong = [f"{part}: {state}" for part, state in states.items()]
-    if wrong and "site" not in parts and all(to_state(state).is_unread for state in states.values()):
+    if wrong and "site" not in parts and all(state.is_unread for state in states.values()):
         raise Inconclusive("; ".join(wrong))
-    if "site" in parts and to_state(stash[STATES]["site"]).kind is Kind.UNFINISHED:
+    if "site" in parts and stash[STATES]["site"].kind is Kind.UNFINISHED:
         raise Inconclusive(*wrong)
     assert not wrong, "; ".join(wrong)
     if "site" in parts and PAGE in stash and stash[PAGE].is_stored:
@@ -252,7 +252,8 @@ def _require_front_page(config: pytest.Config, site: SiteSession) -> None:
     with suppress(OSError):
         config.stash[PAGE] = page = read_front_page(site.site.site)
         if page.is_mistake:
-            raise EnvironmentInvalid(find_environment(config.option.env), [InvalidSetting("site.url", page.state)])
+            mistake = InvalidSetting("site.url", page.state.text)
+            raise EnvironmentInvalid(find_environment(config.option.env), [mistake])
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -62,7 +62,8 @@ def _list_dependencies(outage: Outage, measured: Measurements) -> Iterator[str]:
 def _list_broken_parts(history: History, span: tuple[float, float]) -> list[str]:
     """The first two at the end of that time. A check that got no response shows nothing."""
     states = {change.subject: change.state for change in history.select(StateChange) if change.at_s <= span[1]}
-    broken = [part for part in PARTS if not states.get(part, HEALTHY_STATE).startswith((HEALTHY_STATE, NO_RESPONSE))]
+    healthy = HEALTHY_STATE.text
+    broken = [part for part in PARTS if not states.get(part, healthy).startswith((healthy, NO_RESPONSE))]
     return [f"{part}: {states[part]}" for part in broken[:2]]
 
 

@@ -184,7 +184,7 @@ def test_node_that_is_down_is_unhealthy_and_so_is_another_store_unless_accepted(
         broken = make_deployment("other", name, 1, {"containers": [{"image": name}]}) | {"status": {}}
         site.objects["/apis/apps/v1/deployments"]["items"].append(broken)
     states = SiteState(open_site(site.write_file())).states()
-    assert (states["nodes"], states["workloads"]) == ("node3 not Ready", "other/deployment/postgres 0 of 1")
+    assert (states["nodes"].text, states["workloads"].text) == ("node3 not Ready", "other/deployment/postgres 0 of 1")
     accepted = open_site(site.write_file('chaos.accepted_risks = ["degraded:other/postgres"]'))
     assert SiteState(accepted).states()["workloads"] == HEALTHY_STATE
 

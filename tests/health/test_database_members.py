@@ -123,7 +123,11 @@ def machines(monkeypatch):
 @pytest.fixture
 def read_state(machines):
     """It has seen the second data node absent, which the management node now reports as started."""
-    read_state = create_target(ndb=NdbCluster(ENVIRONMENT, machines))._database
+    target = create_target(ndb=NdbCluster(ENVIRONMENT, machines))
+
+    def read_state():
+        return target._database().text
+
     assert read_state() == "healthy"
     machines.data = ABSENT.format("srvdbm02")
     assert read_state() == "down: srvdbm02"

@@ -19,12 +19,6 @@ STATES = (
 ANY_STATE = st.just(part_state.HEALTHY_STATE) | st.sampled_from(STATES)
 
 
-def reword(state, text):
-    other = PartState(text, state.kind)
-    other.machines, other.starting = state.machines, state.starting
-    return other
-
-
 @given(
     states=st.fixed_dictionaries(dict.fromkeys(PARTS, ANY_STATE)),
     outside=st.fixed_dictionaries(dict.fromkeys(("public", "access", "account"), ANY_STATE)),
@@ -42,12 +36,17 @@ def test_other_words_change_neither_the_answer_nor_its_commands(states, outside,
         conclusion = analyze(checks)
         return conclusion.site, conclusion.commands, conclusion.is_certain
 
-    assert answer(lambda state: reword(state, text)) == answer(lambda state: state)
+    assert answer(lambda state: replace(state, text=text, phrase="")) == answer(lambda state: state)
 
 
 def test_member_that_is_starting_is_not_down():
     state = PartState.down(["a", "b"], starting=["b"])
-    assert (state, state.kind, state.machines, state.starting) == ("down: a, b (starting)", Kind.DOWN, ("a",), ("b",))
+    assert (str(state), state.kind, state.machines, state.starting) == (
+        "down: a, b (starting)",
+        Kind.DOWN,
+        ("a",),
+        ("b",),
+    )
 
 
 def test_part_without_a_problem_is_healthy():

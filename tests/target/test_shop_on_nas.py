@@ -12,6 +12,7 @@ from chaos.record.shoppers import WARM_UP_ORDERS
 from common.verdict import Verdict
 from environments.roles import NAS_UNIT, Role
 from health.built import TargetState
+from health.part_state import HEALTHY_STATE
 from provisioning.nas.place import MARKER
 from provisioning.session import open_session
 from results.drill_verdict import DrillVerdict
@@ -117,7 +118,7 @@ def test_wrong_order_fails_a_drill(env, name, tmp_path):
 def test_readers_get_cached_pages_without_the_nas(env):
     session = open_session(env)
     wait_until_healthy(session)
-    assert set(TargetState(session).readers().values()) == {"healthy"}
+    assert set(TargetState(session).readers().values()) == {HEALTHY_STATE}
     assert run_module("lab", "nas", "off") == 0
     try:
         status = " ".join(run_haproof("status", "--env", env).stdout.split())
@@ -127,5 +128,5 @@ def test_readers_get_cached_pages_without_the_nas(env):
     assert status.startswith("The site is down, apart from cached pages: the NAS at 172.31.0.5 does not respond."), (
         status
     )
-    assert set(readers.values()) == {"healthy"}
+    assert set(readers.values()) == {HEALTHY_STATE}
     wait_until_healthy(session)
