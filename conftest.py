@@ -107,7 +107,7 @@ def target(pytestconfig: pytest.Config) -> Iterator[AnySession]:
     with one message. Permission for drills (--chaos) includes consent to interrupt visitors. Without that permission, a
     run with --no-build changes no machine; with --restore-test, it creates and deletes one of its own.
     """
-    from certificate.pytest_plugin import SITE  # noqa: PLC0415 - pytest must import its plugins first
+    from certificate.run.scenarios import SITE  # noqa: PLC0415 - pytest must import its plugins first
 
     option, capture = pytestconfig.option, pytestconfig.pluginmanager.getplugin("capturemanager")
     with ExitStack() as held:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from certificate.promises import Promise
-from environments.backup_place import explain_own_device, list_own_devices
+from environments.backup_place import explain_site_device, list_site_devices
 from environments.model import Environment
 from environments.placement import explain_weak_design, list_needed_roles, select_managed
 from environments.roles import Role
@@ -122,7 +122,7 @@ def _describe_backup_limit(environment: Environment) -> str:
     """Why the site would not come back from an outside system; empty if it would."""
     if environment.backup is None:
         return "the file has no [backup], and backups of machines give no consistent database"
-    why = explain_own_device(environment.backup.repository, list_own_devices(environment))
+    why = explain_site_device(environment.backup.repository, list_site_devices(environment))
     return why and f"backup.repository {why}"
 
 

@@ -1,5 +1,4 @@
 """A pytest plugin: adds the outcome “not tested”, and writes and signs a certificate at the end of a run."""
-# ruff: noqa: PLC0414 - what steps need of `certificate.run` is offered here
 
 import time
 from collections.abc import Generator, Mapping
@@ -15,10 +14,7 @@ from certificate.outlook import Outlook
 from certificate.output import attestation
 from certificate.output.evidence import OUT, Evidence, make_private
 from certificate.record import FILE, Record, ScenarioRecord, Software, with_verdicts
-from certificate.run.scenarios import EVIDENCE as EVIDENCE
-from certificate.run.scenarios import SITE as SITE
-from certificate.run.scenarios import ScenarioResults
-from certificate.run.scenarios import get_template as get_template
+from certificate.run.scenarios import SITE, ScenarioResults
 from certificate.run.subject import Subject, create_subject
 from certificate.run.summary import CATEGORY, is_site_check, write_promises, write_untested, write_verdict
 from certificate.run.writing import CertificateWriter, TestedTarget
@@ -26,7 +22,9 @@ from certificate.verdict import Outcome
 from common.verdict import NotTested
 from environments.load import EnvironmentInvalid, find_environment
 from environments.text import FileUnreadable
-from existing.cluster.session import AnySession
+from existing.cluster.session import SiteSession
+from provisioning.any_session import AnySession
+from provisioning.session import Session
 from results.redaction import Redactor
 
 EXIT_INCONCLUSIVE = 6  # pytest itself uses 0 to 5
@@ -78,7 +76,7 @@ class Certificate:
         except (pytest.exit.Exception, KeyboardInterrupt):
             self._has_started = fixturedef.argname != "target"
             raise
-        if inputs is not None and isinstance(value, AnySession):
+        if inputs is not None and isinstance(value, Session | SiteSession):
             environment_file, software, settings = inputs
             self._redactor = Redactor.of(value.environment)
             self._tested = TestedTarget(value, self._redactor.content(environment_file), software, settings)

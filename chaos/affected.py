@@ -4,7 +4,7 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 
-from chaos.drills import DRILLS
+from chaos.drills import DRILLS, RUNS
 from chaos.planning import forecast_gaps
 from common.command import spell
 from common.text import fill
@@ -12,7 +12,6 @@ from environments.model import Environment
 from environments.permission import explain_denial
 from environments.roles import Role
 
-RUNS = 3
 NODES = ("worker-power", "announcer-power")
 KUBERNETES = (*NODES, "other-master-power")
 DATABASE, FILES, TUNNEL = ("data-node-power", "sql-power"), ("file-server-power",), ("connector-power",)

@@ -1,6 +1,5 @@
 """Keeps what later runs of a drill are compared with, and compares this run with earlier ones."""
 
-import json
 from collections.abc import Sequence
 from concurrent.futures import wait
 from importlib import metadata
@@ -20,6 +19,7 @@ from common.verdict import Verdict
 from environments.load import EnvironmentInvalid, find_environment
 from environments.text import FileUnreadable
 from provisioning.any_session import AnySession
+from results.drill_verdict import DrillVerdict
 from results.names import VERDICT
 from results.redaction import Redactor
 
@@ -52,13 +52,13 @@ def keep(folder: Path, tested: Setup) -> Sequence[SlowerFigure]:
     """
     tested = tested.model_copy(update={"files": list_digests(folder / name for name in (VERDICT, PICTURE, PAGE))})
     (folder / setup.FILE).write_text(tested.model_dump_json(indent=2) + "\n", encoding="utf-8")
-    verdict, slower = json.loads((folder / VERDICT).read_text()), tuple[SlowerFigure, ...]()
+    verdict, slower = DrillVerdict.read(folder / VERDICT), tuple[SlowerFigure, ...]()
     try:
-        if verdict["verdict"] == Verdict.PROVEN:
-            environment, figures = verdict["environment"], dict(collect_drill_figures(verdict))
+        if verdict.verdict == Verdict.PROVEN:
+            environment, figures = verdict.environment, dict(collect_drill_figures(verdict))
             with Archive.of_user() as archive:
                 _, slower = archive.find_slower(environment, tested.sha256, figures)
-                archive.add_drill(environment, tested.sha256, verdict["began"], figures)
+                archive.add_drill(environment, tested.sha256, verdict.began, figures)
         if slower:
             (folder / SLOWER).write_text("".join(f"{figure}\n" for figure in slower), encoding="utf-8")
     finally:

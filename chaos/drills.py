@@ -38,6 +38,8 @@ from chaos.faults.selection import HOST
 from results.services import API, DATA, PAGES, VISITORS, WRITES
 from results.timers import Budget, data_node_killed, data_node_unreachable, outage_until_restart, service_restart
 
+RUNS = 3  # of each drill, before a change and after the change
+
 # By default, NDB saves so often what it has confirmed from memory (its manual, TimeBetweenGlobalCheckpoints).
 CHECKPOINT_S = 2.0
 

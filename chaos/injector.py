@@ -20,9 +20,9 @@ from chaos.record.history import (
 )
 from chaos.record.writer import DrillRecord
 from environments.model import Machine
-from existing.cluster.session import AnySession
 from health.built import UNREACHABLE_ERRORS
 from health.part_state import NO_RESPONSE
+from provisioning.any_session import AnySession
 
 
 @dataclass

@@ -83,10 +83,10 @@ from common.statusline import LINE
 from common.verdict import NotTested, Verdict
 from environments.model import Machine
 from environments.roles import Role
-from existing.cluster.session import AnySession
 from health.built import UNREACHABLE_ERRORS, HealthUnknown, StateReader, TargetState, list_items
 from health.roles import RoleSnapshot
 from provisioning.actions.site import create_private_route
+from provisioning.any_session import AnySession
 from provisioning.session import Session
 from results.names import WATCHED
 from results.timers import NO_OUTAGE, TIMERS, Budget, Timers, after_host_boot, full_recovery

@@ -246,7 +246,7 @@ class Account:
 
     def tunnel(self) -> Tunnel | None:
         """The tunnel of this target."""
-        return find_own(self.environment, {tunnel.name: tunnel for tunnel in self.tunnels()}, self.environment.tag)
+        return find_named(self.environment, {tunnel.name: tunnel for tunnel in self.tunnels()}, self.environment.tag)
 
     def rename_tunnel(self, tunnel: Tunnel) -> None:
         """Rename a tunnel to this target's name."""
@@ -350,7 +350,7 @@ class Account:
                 for provider in self._client.zero_trust.identity_providers.list(account_id=self._id)
                 if provider.type == "google"
             }
-        provider = find_own(self.environment, found, name)
+        provider = find_named(self.environment, found, name)
         if provider is None:
             return None
         config: Any = provider.to_dict().get("config") or {}
@@ -398,7 +398,7 @@ class Account:
 
     def application(self, name: str) -> Application | None:
         """The application called `name`."""
-        return find_own(self.environment, {each.name: each for each in self.applications()}, name)
+        return find_named(self.environment, {each.name: each for each in self.applications()}, name)
 
     def applications_over(self, host: str) -> list[Application]:
         """All applications that protect a path of `host`, even if haproof did not create the application."""
@@ -436,7 +436,7 @@ class Account:
                 str(token.name): ServiceToken(_get_id(token), str(token.client_id), duration=str(token.duration or ""))
                 for token in listed
             }
-        return find_own(self.environment, found, name)
+        return find_named(self.environment, found, name)
 
     def make_service_token(self, name: str) -> ServiceToken:
         """Create a service token; if the name exists, rotate that token's secret, which cannot be read again."""
@@ -465,7 +465,7 @@ class Account:
             return replace(token, duration=TOKEN_DURATION, expires_at=renewed.expires_at.isoformat())
 
 
-def find_own(environment: Environment, by_name: Mapping[str, Item], name: str) -> Item | None:
+def find_named(environment: Environment, by_name: Mapping[str, Item], name: str) -> Item | None:
     """The target's object `name`, also if the object has the name that earlier versions used."""
     return by_name.get(name) or by_name.get(name.replace(environment.tag, environment.former_tag))
 

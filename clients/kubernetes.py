@@ -39,10 +39,8 @@ _ABSENT = object()
 class RepairedApiClient(client.ApiClient):  # type: ignore[misc]
     """The library's client, without two defects of version 36."""
 
-    def call_api(self, *arguments: Any, response_type: str = "", **options: Any) -> Any:
+    def call_api(self, *arguments: Any, **options: Any) -> Any:
         """As in the library, which raises AttributeError in place of an ApiException without a response."""
-        if response_type:
-            options["response_types_map"] = {HTTPStatus.OK: response_type}
         try:
             return super().call_api(*arguments, **options)
         except AttributeError as error:

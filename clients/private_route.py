@@ -18,10 +18,7 @@ from requests.adapters import HTTPAdapter
 from urllib3.connection import HTTPConnection
 from urllib3.exceptions import HTTPError
 
-from common.scripts import read_script
-
 CONNECT_TIMEOUT_S = 15
-RELAY = "set -- {host} {labels}\n" + read_script(__file__, "relay.sh").replace("{", "{{").replace("}", "}}")
 
 
 class NoRoute(requests.ConnectionError):
@@ -41,7 +38,7 @@ class Route(Protocol):
 
 
 class SshRoute(BaseModel, frozen=True, extra="forbid"):
-    """A route through SSH to a replica on the SSH host. `commands` maps machine names to commands that run RELAY.
+    """A route through SSH to a replica on the SSH host. `commands` maps machine names to commands that run a relay.
 
     All commands start, and the first connection is used: a drill may have cut off any worker, and the Kubernetes API.
     """

@@ -380,7 +380,7 @@ def _vm(row: dict[str, Any], host: str, *, on_node: bool = False) -> Vm:
     )
 
 
-def select_own_vms(environment: Target, vms: dict[int, Vm]) -> dict[int, Vm]:
+def select_tagged_vms(environment: Target, vms: dict[int, Vm]) -> dict[int, Vm]:
     """The VMs in `vms` that carry the environment's tag."""
     return {vmid: vm for vmid, vm in vms.items() if environment.tag in vm.tags}
 

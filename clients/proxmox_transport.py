@@ -18,7 +18,7 @@ from urllib3.exceptions import NewConnectionError
 from common.background import raise_if_interrupted
 from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, repeat
-from common.tls_adapter import OwnCaAdapter
+from common.tls_adapter import PrivateCaAdapter
 from environments.model import Hypervisor
 
 LOG = logging.getLogger(__name__)
@@ -75,7 +75,7 @@ class _NoResponseError(_TransientError):
     """An address of the API does not respond."""
 
 
-class _Adapter(OwnCaAdapter):
+class _Adapter(PrivateCaAdapter):
     """Verifies certificates without the stricter rules of Python 3.13, which reject every CA of Proxmox VE.
 
     CAs from before March 2026 have no key usage, and `pvecm updatecerts` keeps these CAs (pve-cluster, b9b8383).

@@ -208,7 +208,7 @@ class WordPressClient:
         except NoSuchPost:
             return None
 
-    def list_own(self, kind: str, search: str) -> list[Any]:
+    def list_authored(self, kind: str, search: str) -> list[Any]:
         """The user's drafts (`posts`) or files (`media`) with this text; raises WordPressError and RequestException."""
         author = self._rest("GET", "users/me")["id"]
         query = {"search": search, "author": author, "context": "edit", "orderby": "id", "per_page": PER_PAGE}

@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -12,13 +13,16 @@ def write_bytes(path: Path, content: bytes, mode: int = 0o644, *, is_shared: boo
     `is_shared`: several processes may write at once, so each one needs a separate temporary file.
     """
     fresh = path.with_name(f".{path.name}.new{threading.get_native_id() if is_shared else ''}")
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-    with os.fdopen(descriptor, "wb") as file:
-        os.fchmod(file.fileno(), mode)
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    fresh.replace(path)
+    try:
+        with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
+            os.fchmod(file.fileno(), mode)
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        fresh.replace(path)
+    finally:
+        with suppress(OSError):  # an error of the write says more
+            fresh.unlink()
     sync_directory(path.parent)
 
 

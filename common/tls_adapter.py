@@ -8,7 +8,7 @@ from urllib3.util import create_urllib3_context
 from common.tls import share_between_threads
 
 
-class OwnCaAdapter(HTTPAdapter):
+class PrivateCaAdapter(HTTPAdapter):
     """Verifies certificates as `common.tls` does, without the stricter rules of Python 3.13."""
 
     def init_poolmanager(self, *arguments: Any, **options: Any) -> None:

@@ -8,7 +8,7 @@ from functools import cached_property, partial
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from chaos.faults.journal import PendingHeal
+from chaos.faults.kinds import PendingHeal
 from clients.local_state import LockHolder
 from common.command import spell
 from environments.model import Environment, Machine

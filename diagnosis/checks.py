@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 import requests
 
-from chaos.faults.journal import Journal, PendingHeal
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import PendingHeal
 from chaos.faults.marks import read_marks
 from clients.cloudflare import PROTECTED, Account
 from clients.proxmox import HypervisorError

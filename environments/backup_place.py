@@ -33,7 +33,7 @@ def find_server(repository: str) -> str:
     return (match[1] or match[2]).lower().removesuffix(".") if match else ""
 
 
-def list_own_devices(environment: Environment) -> Mapping[str, str]:
+def list_site_devices(environment: Environment) -> Mapping[str, str]:
     """What the file calls each name and address of the site's machines, its hosts and its NAS."""
     hypervisor, nas = environment.hypervisor, environment.nfs.server
     urls = (hypervisor.api_url, *(host.api_url for host in hypervisor.hosts.values()))
@@ -51,7 +51,7 @@ def list_own_devices(environment: Environment) -> Mapping[str, str]:
     }
 
 
-def describe_own_device(server: str, devices: Mapping[str, str]) -> str:
+def describe_site_device(server: str, devices: Mapping[str, str]) -> str:
     """Which of the site's `devices` has this name or address, as the file server sees it; empty if none has."""
     is_local = server.rpartition(".")[2] == "localhost"
     with suppress(ValueError):
@@ -61,7 +61,7 @@ def describe_own_device(server: str, devices: Mapping[str, str]) -> str:
     return "the file server itself" if is_local else devices.get(server, "")
 
 
-def explain_own_device(repository: str, devices: Mapping[str, str]) -> str:
+def explain_site_device(repository: str, devices: Mapping[str, str]) -> str:
     """Why `repository` may be lost with the site's `devices`, as in “it is on …”; empty if it is on another one."""
     if repository.startswith(SERVICES):
         return ""
@@ -69,5 +69,5 @@ def explain_own_device(repository: str, devices: Mapping[str, str]) -> str:
         return "is on a device that only rclone knows"
     if not (server := find_server(repository)):
         return "is a path on the file server"
-    device = describe_own_device(server, devices)
+    device = describe_site_device(server, devices)
     return device and f"is on {device}"

@@ -185,6 +185,7 @@ class ExistingSite(Section):
     load: Annotated[Load, Field(description="traffic and objective of load tests")] = Load()
     nightly: Annotated[Nightly, Field(description="nightly tests and their messages")] = Nightly()
     backup: ClassVar[None] = None
+    nfs: ClassVar[None] = None
     _machines: tuple[SiteMachine, ...] = PrivateAttr(())
 
     @field_validator("watch")

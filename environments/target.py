@@ -6,6 +6,7 @@ from typing import Protocol
 
 from environments.model import Backup, Chaos, Machine, Nightly, Ssh
 from environments.sections.hypervisor import ClusterHost
+from environments.sections.storage import Nfs
 
 
 class Hosts(Protocol):
@@ -42,6 +43,10 @@ class Target(Protocol):
     @property
     def backup(self) -> Backup | None:
         """None if haproof makes no backups of it."""
+
+    @property
+    def nfs(self) -> Nfs | None:
+        """None if haproof has not placed the site's files."""
 
     @property
     def hypervisor(self) -> Hosts | None:

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from certificate.output.terminal import wrap
 from common.statusline import format_duration
+from common.text import fill
 
 NAME = "terminalreporter"
 SLOW_S = 10  # longer scenarios are shown with their duration
@@ -46,10 +46,10 @@ class ScenarioReporter:
         self._results[report.nodeid] = result
         verbosity = self._config.get_verbosity()
         if report.failed and verbosity >= -1:
-            self.write_line(wrap(f"✗ {title}: {result}: {reason}", "", "  "), red=True)
+            self.write_line(fill(f"✗ {title}: {result}: {reason}", "", "  "), red=True)
         elif report.passed and verbosity >= 0:
             duration = f" ({format_duration(report.duration)})" if report.duration >= SLOW_S else ""
-            self.write_line(wrap(f"✓ {title}{duration}", "", "  "))
+            self.write_line(fill(f"✓ {title}{duration}", "", "  "))
 
     def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
         """Confirm Ctrl-C. A run that exits by itself has printed its cause."""
@@ -67,7 +67,7 @@ class ScenarioReporter:
             option, took = self._config.option, format_duration(time.monotonic() - self._began_s)
             counts = ", ".join(f"{count} {word}" for word, count in sorted(Counter(self._results.values()).items()))
             seed = f", with --seed {option.seed}" if option.chaos else ""
-            self.write_line("\n" + wrap(f"Scenarios: {counts}, in {took}{seed}", "", "  "))
+            self.write_line("\n" + fill(f"Scenarios: {counts}, in {took}{seed}", "", "  "))
         self._config.hook.pytest_terminal_summary(terminalreporter=self, exitstatus=exitstatus, config=self._config)
 
 

@@ -28,7 +28,7 @@ from clients.kubernetes import (
     unready_workloads,
 )
 from clients.pods import read_etcd
-from clients.proxmox import TokenRejected, Vm, locate_machines, parse_cards, select_own_vms
+from clients.proxmox import TokenRejected, Vm, locate_machines, parse_cards, select_tagged_vms
 from clients.public import PublicHost
 from clients.wordpress import WordPressClient
 from common import background
@@ -40,7 +40,6 @@ from environments.layout import PROBE_PATH
 from environments.model import Environment, Machine
 from environments.roles import Role
 from environments.target import get_hosts
-from existing.cluster.session import AnySession
 from health.database_members import MemberWatch, ReturnWatch
 from health.front_page import VISIT_TIMEOUT_S, check_public_host, check_site
 from health.nas import check_mount, check_nas
@@ -56,6 +55,7 @@ from health.roles import RoleSnapshot
 from provisioning.actions.addons import SYSTEM_NAMESPACES
 from provisioning.actions.ndb import NdbCluster, has_joined
 from provisioning.actions.site import site_pods, unready_replicas
+from provisioning.any_session import AnySession
 from provisioning.session import Session
 from results.services import OWNERS
 from results.timers import Timers, default_node_grace_s, parse_flag_s, parse_heartbeat_s
@@ -243,7 +243,7 @@ class StateReader(ABC):
     def _vms(self) -> Mapping[int, Vm]:
         if self.listing:
             return self.listing.result()
-        return select_own_vms(self.session.environment, self.session.hypervisor.vms())
+        return select_tagged_vms(self.session.environment, self.session.hypervisor.vms())
 
 
 @dataclass(frozen=True)

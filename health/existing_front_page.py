@@ -14,7 +14,7 @@ from clients.wordpress import INSTALLER, WordPressClient
 from common.cdn import explain_stored
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS
-from common.tls_adapter import OwnCaAdapter
+from common.tls_adapter import PrivateCaAdapter
 from environments.site import Site
 from health.front_page import REDIRECTS_MAX, VISIT_TIMEOUT_S
 from health.part_state import HEALTHY_STATE, NO_TABLES, PartState
@@ -45,7 +45,7 @@ class FrontPage:
 def connect_visitor(site: Site, url: str) -> WordPressClient:
     """A client without a login that trusts the site's CA."""
     client = WordPressClient(url)
-    client.session.mount("https://", OwnCaAdapter())
+    client.session.mount("https://", PrivateCaAdapter())
     client.session.verify = site.ca or True
     client.session.headers["User-Agent"] = "haproof"
     return client

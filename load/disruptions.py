@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from chaos.faults.healer import start_healer
-from chaos.faults.journal import Journal, PendingHeal
-from chaos.faults.kinds import KINDS, FaultTarget
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import KINDS, FaultTarget, PendingHeal
 from chaos.faults.marks import leave_mark
 from chaos.faults.selection import select_machines
 from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster

@@ -18,18 +18,18 @@ import requests
 from clients.wordpress import is_confidential
 from common.exits import note_start
 from common.interrupts import raising_discarded_interrupts
-from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS
 from common.redaction.urls import list_url_secrets
+from common.site_pages import find_site_pages
 from environments.model import Visit
-from existing.cluster.session import AnySession
 from load.brake import CHALLENGE_HEADER, explain_throttling, name_refusal
 from load.plan import Editor, LoadNotStarted, Plan
 from load.results import record
 from load.results.record import FILE, NOT_SAVED, STARTED, RecordError, RecordHeader
 from load.subject import LoadTarget, Subject, create_subject
 from provisioning.actions.site import create_private_route
+from provisioning.any_session import AnySession
 from provisioning.session import Session
 from results.redaction import Redactor
 
@@ -86,7 +86,7 @@ def list_pages(subject: Subject, plan: Plan) -> tuple[str, ...]:
                 _stop_if_throttled(reply, f"HTTP {reply.status_code}")
             return reply.status_code, reply.content
 
-        return tuple(path for path in find_own_pages(fetch, PAGES_MAX) if path.startswith(plan.folder))
+        return tuple(path for path in find_site_pages(fetch, PAGES_MAX) if path.startswith(plan.folder))
 
 
 def _stop_if_throttled(reply: requests.Response, problem: str) -> None:

@@ -11,10 +11,11 @@ import requests
 from clients.public import PublicHost
 from clients.public_name import NoRecord, require_record
 from environments.model import NO_EDGE, Environment
-from existing.cluster.session import AnySession, SiteSession
+from existing.cluster.session import SiteSession
 from health.existing_front_page import connect_visitor
 from load.plan import LoadNotStarted
 from load.results.samples import Sampler, sample_by_ssh, sample_nodes
+from provisioning.any_session import AnySession
 from provisioning.edge.publish import load_suite_token
 from provisioning.session import Session
 
@@ -129,4 +130,4 @@ class SiteSubject(Subject):
 
 def create_subject(session: AnySession) -> Subject:
     """The subject for this kind of target."""
-    return SiteSubject(session) if isinstance(session, SiteSession) else BuiltSubject(session)
+    return SiteSubject(session) if isinstance(session, SiteSession) else BuiltSubject(session.require_built())

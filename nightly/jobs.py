@@ -11,6 +11,7 @@ from jinja2 import Environment as Templates
 from jinja2 import FileSystemLoader, StrictUndefined
 from pydantic import BaseModel
 
+from chaos.drills import RUNS
 from environments.secret import SecretRef
 from environments.site import KEY
 from environments.target import Target
@@ -19,7 +20,6 @@ from nightly import JUNIT, OUT, SUMMARY, NightError
 
 CHANGES = Path("out/changes")
 ENCRYPTED = Path("out/encrypted")  # the artifact in a repository that is not private
-RUNS = 3  # of each drill, before a change and after it
 HEAL_TIMEOUT = "270s"  # GitHub gives a cancelled job five more minutes
 STEP_END_S = 180  # of them, for a cancelled drill to delete its posts and to release the target's lock
 KEPT = ".haproof-state"  # a CI system's cache is no private place, so these archives are encrypted

@@ -17,6 +17,7 @@ from chaos.baseline import SLOWER
 from chaos.own.feature import NO_OWN_DRILLS
 from common.verdict import Finding, Verdict
 from nightly import OUT
+from results.drill_verdict import DrillVerdict
 from results.names import VERDICT
 
 # Then a command is interrupted as by Ctrl-C, which heals faults and writes a certificate.
@@ -50,8 +51,8 @@ class Commands:
         """The result of `haproof chaos run`."""
         folder, said = self._run("chaos", "run", name, f"--chaos={self.name}")
         if folder and (folder / VERDICT).exists():
-            result = json.loads((folder / VERDICT).read_text())
-            return Finding(Verdict(result["verdict"]), f"{result['reason']}\nIts record: {folder.resolve()}")
+            result = DrillVerdict.read(folder / VERDICT)
+            return Finding(result.verdict, f"{result.reason}\nIts record: {folder.resolve()}")
         return Finding(Verdict.NOT_TESTED if "not tested: " in said else Verdict.INCONCLUSIVE, said)
 
     def read_slower(self, name: str) -> str:

@@ -8,9 +8,9 @@ from functools import partial
 import typer
 from rich.console import Console
 
-from clients.cloudflare import Account, find_own
+from clients.cloudflare import Account, find_named
 from clients.local_state import State
-from clients.proxmox import OFFLINE, ProxmoxClient, Vm, select_own_vms
+from clients.proxmox import OFFLINE, ProxmoxClient, Vm, select_tagged_vms
 from clients.proxmox_ha import HaManager
 from clients.public_name import forget_record
 from common.errors import ActionFailed
@@ -77,7 +77,7 @@ def _backup_job(environment: Environment, hypervisor: ProxmoxClient) -> Iterator
 
 def _machines(environment: Environment, hypervisor: ProxmoxClient) -> Iterator[Removal]:
     vms = list_vms(environment, environment.machines, hypervisor)
-    mine = select_own_vms(environment, vms)
+    mine = select_tagged_vms(environment, vms)
     if offline := sorted({vm.host for vm in mine.values() if vm.status == OFFLINE}):
         raise ActionFailed(f"machines are on {' and '.join(offline)}, which must be online; nothing was deleted")
 
@@ -149,7 +149,7 @@ def _access(account: Account, state: State) -> Iterator[Removal]:
         )
     policies = account.policies()
     for declared in (build_people_policy(account.environment), build_suite_policy(account.environment, "")):
-        if policy := find_own(account.environment, policies, declared.name):
+        if policy := find_named(account.environment, policies, declared.name):
             yield Removal(f"policy {policy.name}", partial(account.delete_access, "policies", policy.id))
     if token := account.service_token(access.token_name):
         yield Removal(f"service token {access.token_name}", partial(account.delete_access, "service_tokens", token.id))

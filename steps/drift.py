@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from pytest_bdd import parsers, then
 
-from clients.proxmox import select_own_vms
+from clients.proxmox import select_tagged_vms
 from common.errors import ActionFailed
 from common.verdict import NotTested
 from provisioning.action import OnlyForUser
@@ -50,7 +50,7 @@ def no_drift(part: str, target: Session) -> None:
     external files that the environment refers to, such as manifests.
     """
     environment = target.environment
-    vms = select_own_vms(environment, target.hypervisor.vms())
+    vms = select_tagged_vms(environment, target.hypervisor.vms())
     if not vms:
         raise NotTested(f"no machine carries the tag {environment.tag}: this target was built by other means")
     if halted := [m.name for m in environment.machines if m.vmid not in vms or vms[m.vmid].status != "running"]:

@@ -35,7 +35,7 @@ from common.verdict import Finding, Inconclusive, NotApplicable, NotTested, Verd
 from environments.load import EnvironmentInvalid
 from environments.model import NO_EDGE
 from environments.permission import explain_denial
-from existing.cluster.session import AnySession
+from provisioning.any_session import AnySession
 from provisioning.session import Session
 from results.names import name_service
 from results.services import API, DATA, FILES, ORIGIN, PAGES, PUBLIC, PUBLIC_LONG_TIMEOUT, VISITORS, WRITES

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from pytest_bdd import given, parsers, then, when
 
-from clients.proxmox import ProxmoxClient, Vm, parse_cards, select_own_vms
+from clients.proxmox import ProxmoxClient, Vm, parse_cards, select_tagged_vms
 from clients.ssh import Unreachable
 from common.parallel import in_parallel
 from common.scripts import read_script
@@ -217,7 +217,7 @@ def each_boots_with_its_addresses(
 def each_is_tagged(machines: tuple[Machine, ...], environment: Environment, hypervisor: ProxmoxClient) -> None:
     """Does not apply to a target that was built by other means."""
     vms = hypervisor.vms()
-    if not select_own_vms(environment, vms):
+    if not select_tagged_vms(environment, vms):
         raise NotApplicable(f"no machine carries the tag {environment.tag}: this target was built by other means")
     tags = {machine.name: vms[machine.vmid].tags if machine.vmid in vms else frozenset() for machine in machines}
     assert_no_failures(
@@ -235,7 +235,7 @@ def each_is_tagged(machines: tuple[Machine, ...], environment: Environment, hype
 def nothing_else_is_tagged(environment: Environment, hypervisor: ProxmoxClient) -> None:
     """Includes templates, but not machines that a build took out of the target: they have a second tag."""
     declared = {(machine.vmid, machine.name) for machine in environment.machines}
-    tagged = [vm for vm in select_own_vms(environment, hypervisor.vms()).values() if REMOVED_TAG not in vm.tags]
+    tagged = [vm for vm in select_tagged_vms(environment, hypervisor.vms()).values() if REMOVED_TAG not in vm.tags]
     expected = f"expected the tag {environment.tag} on declared machines only"
     undeclared = [vm for vm in tagged if (vm.vmid, vm.name) not in declared]
     assert_no_failures({"tags": [f"{expected}, found it on VM {vm.vmid} ({vm.name})" for vm in undeclared]})

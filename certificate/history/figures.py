@@ -4,7 +4,6 @@ import json
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from certificate.record import ScenarioRecord
 from common.verdict import Verdict
@@ -50,12 +49,11 @@ def find_longest_outage_s(scenarios: Iterable[ScenarioRecord], folder: Path, ser
     return max((outage.length_s for layer in probed for outage in layer.outages), default=None)
 
 
-def collect_drill_figures(verdict: DrillVerdict | dict[str, Any]) -> Iterator[tuple[str, float]]:
+def collect_drill_figures(verdict: DrillVerdict) -> Iterator[tuple[str, float]]:
     """What visitors lost, the longest outage of each service with a limit (“away”), and the time to full redundancy.
 
     In seconds. The history has these names, so they do not change; `results.names.name_figure` translates “away”.
     """
-    verdict = DrillVerdict.model_validate(verdict)
     drill, impact = verdict.drill, verdict.visitors
     if impact and (losses := [loss for loss in (impact.public, impact.inside) if loss]):
         yield f"{drill}: site down, s", max(loss.down_s for loss in losses)

@@ -7,8 +7,7 @@ import pytest
 
 from certificate.record import TOO_SLOW, PromiseRecord, Record, ScenarioRecord
 from certificate.verdict import NOT_REACHED
-from common.text import WIDTH as WIDTH  # noqa: PLC0414 - `existing.advice` imports this name
-from common.text import fill
+from common.text import WIDTH, fill
 from common.verdict import Verdict
 
 COLOURS = {Verdict.PROVEN: "green", Verdict.REFUTED: "red", Verdict.INCONCLUSIVE: "red", Verdict.NOT_TESTED: "yellow"}
@@ -71,6 +70,3 @@ def write_promise(terminal: pytest.TerminalReporter, row: PromiseRecord, scenari
     for scenario in reached:
         if scenario.failed or (terminal.verbosity > 0 and scenario.verdict is Verdict.NOT_TESTED):
             terminal.write_line(fill(f"{scenario.verdict}: {scenario.name}: {scenario.reason}", indent))
-
-
-wrap = fill  # `haproof.reporter` imports this name

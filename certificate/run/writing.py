@@ -19,7 +19,7 @@ from certificate.run.scenarios import ScenarioResults
 from certificate.run.subject import Subject
 from certificate.verdict import Outcome
 from certificate.worst_loss import describe_lost_writes, describe_worst_loss
-from existing.cluster.session import AnySession
+from provisioning.any_session import AnySession
 from results.redaction import Redactor
 from results.tolerances import CACHE_TOLERANCES, TOLERANCES
 

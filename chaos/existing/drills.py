@@ -13,7 +13,7 @@ from chaos.existing.gate import FOR_MORE, Gate, advise_acceptance, find_runner, 
 from chaos.faults import scripts
 from chaos.faults.cutoff import BY_HAND, ISOLATION
 from chaos.faults.drain import DRAIN
-from chaos.faults.kinds import KINDS, ONLY_BUILT, FaultKind, FaultTarget, HypervisorFault, ShellFault, get_kind
+from chaos.faults.kinds import KINDS, FaultKind, FaultTarget, HypervisorFault, ShellFault, get_kind
 from chaos.faults.marks import explain_missing_mark, explain_unseen_tasks
 from chaos.faults.selection import TargetUnavailable
 from chaos.own.sentences import match_sentence
@@ -28,6 +28,7 @@ from existing.cluster.objects import ClusterObjects, list_nodes, remove_kind
 from existing.cluster.session import SiteSession
 from existing.cluster.weak_points import explain_weak_control_plane, group_by_host
 from health.roles import RoleSnapshot
+from provisioning.any_session import ONLY_BUILT
 from results.services import EDITORS
 from results.timers import (
     Budget,

@@ -102,7 +102,7 @@ class SiteData:
 
     def _list_items(self) -> Iterator[tuple[str, str, Any]]:
         for item_type, kind in KINDS.items() if self.login else ():
-            for item in self._client.list_own(kind, self.prefix):
+            for item in self._client.list_authored(kind, self.prefix):
                 if match := self._title.fullmatch(item["title"]["raw"]):
                     yield item_type, match[1], item
 

@@ -32,12 +32,13 @@ from chaos.traffic import WRITTEN_WITHIN_S
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from existing.advice.prediction import Predictor
-from existing.cluster.session import AnySession, SiteSession
+from existing.cluster.session import SiteSession
 from health.built import UNREACHABLE_ERRORS
 from health.existing import SiteState
 from health.existing_front_page import visit
 from health.part_state import HEALTHY_STATE
 from health.roles import RoleSnapshot
+from provisioning.any_session import AnySession
 from results.impact import NOT_DRAINED
 from results.prediction import PredictedLoss
 from results.redaction import Redactor
@@ -288,4 +289,6 @@ class SiteDrillRun(DrillEngine[SiteData]):
 
 def choose_run(session: AnySession, built: type[DrillRun] = DrillRun) -> Callable[..., SiteDrillRun | DrillRun]:
     """The kind of run for this target, without its first argument."""
-    return partial(SiteDrillRun, session) if isinstance(session, SiteSession) else partial(built, session)
+    return (
+        partial(SiteDrillRun, session) if isinstance(session, SiteSession) else partial(built, session.require_built())
+    )

@@ -11,8 +11,7 @@ from typing import Any
 
 from chaos.faults.cutoff import CUTOFFS
 from chaos.faults.drain import DRAIN
-from chaos.faults.kinds import KINDS
-from chaos.faults.kinds import PendingHeal as PendingHeal  # noqa: PLC0414 - also imported from here
+from chaos.faults.kinds import KINDS, PendingHeal
 from clients.proxmox import PARSE_ERRORS
 from common import atomic_file
 from common.errors import CommandError, describe_error
@@ -120,7 +119,7 @@ class Journal:
                 self.log.unlink()
             return
         self.file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        atomic_file.write_bytes(self.file, json.dumps([_to_row(one) for one in pending_heals]).encode())
+        atomic_file.write_bytes(self.file, json.dumps([_to_row(one) for one in pending_heals]).encode(), 0o600)
 
 
 def undo_faults(

@@ -29,7 +29,6 @@ from environments.placement import select_managed
 from environments.roles import Role
 from environments.target import Target, get_hosts
 from provisioning.actions.hosts import MOVE_TIMEOUT_S
-from provisioning.any_session import ONLY_BUILT as ONLY_BUILT  # noqa: PLC0414 - also imported from here
 from provisioning.any_session import AnySession
 
 if TYPE_CHECKING:

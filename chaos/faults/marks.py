@@ -18,7 +18,7 @@ from chaos.faults.journal import HealFailed, Journal, takes_down, undo_faults
 from chaos.faults.kinds import PendingHeal
 from chaos.faults.owner import Owner
 from clients.local_state import EnvironmentLocked
-from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_own_vms
+from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_tagged_vms
 from common.background import repeating
 from common.text import escape_line
 from provisioning.any_session import AnySession
@@ -189,7 +189,7 @@ def _list_carriers(
 ) -> list[int]:
     """The VMs whose descriptions can be read during these faults; last those that are busy with them."""
     hosts, hit = {one.host for one in faults if one.host}, {one.vmid for one in faults}
-    own = select_own_vms(session.environment, session.hypervisor.vms() if vms is None else {**vms}).values()
+    own = select_tagged_vms(session.environment, session.hypervisor.vms() if vms is None else {**vms}).values()
     usable = [vm for vm in own if not (vm.template or vm.container_on_node or vm.status == OFFLINE or vm.host in hosts)]
     return [vm.vmid for vm in sorted(usable, key=lambda vm: (vm.vmid in hit or bool(vm.lock), vm.vmid))]
 

@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from environments.model import Environment
 from environments.target import Target
 from provisioning.actions.ndb import DATA_DIRECTORY
 from provisioning.edge.connector import UNIT as CONNECTOR
@@ -99,12 +98,12 @@ FULL_MEMORY = Scripts(
 
 def has_nas(environment: Target) -> bool:
     """Whether haproof has put the site's files on a NAS."""
-    return isinstance(environment, Environment) and environment.nfs.server is not None
+    return bool(environment.nfs and environment.nfs.server)
 
 
 def fill_placeholders(script: str, environment: Target, peer_macs: Iterable[str] = ()) -> str:
     """Replace EXPORT, NAS and PEER_MACS."""
-    if isinstance(environment, Environment):  # a site that haproof did not build has no [nfs]
+    if environment.nfs:
         script = script.replace(EXPORT, environment.nfs.export).replace(NAS, str(environment.nfs.server))
     return script.replace(PEER_MACS, ", ".join(peer_macs))
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterUnreadable
 from clients.local_state import State, base
-from clients.proxmox import HypervisorError, select_own_vms
+from clients.proxmox import HypervisorError, select_tagged_vms
 from environments.load import find_environment, load_site, require_site_files
 from environments.site import SiteMachine
 from existing.cluster.facts import SiteFacts
@@ -28,7 +28,7 @@ def add_tagged_vms(session: SiteSession) -> SiteSession:
         brief = _with_facts(replace(session, limit_s=DISCOVERY_TIMEOUT_S), machines=())
         hosts, recorded = brief.hypervisor.nodes(), session.facts.hypervisor_node
         host = recorded if recorded in hosts else min(hosts, default="")
-        vms = select_own_vms(session.site, _with_facts(brief, hypervisor_node=host).hypervisor.vms()).values()
+        vms = select_tagged_vms(session.site, _with_facts(brief, hypervisor_node=host).hypervisor.vms()).values()
         known = {machine.vmid for machine in session.facts.machines}
         machines = session.facts.machines + tuple(
             SiteMachine.model_construct(name=vm.name, vmid=vm.vmid, host=vm.host, role="other")

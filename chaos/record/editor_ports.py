@@ -10,7 +10,7 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import NewConnectionError
 
 from chaos.record.probe import PORTS_TRIED, source_ports
-from common.tls_adapter import OwnCaAdapter
+from common.tls_adapter import PrivateCaAdapter
 
 EDITOR_PORTS = range(61_000, 65_536)  # above the range that the kernel uses
 EDITOR_PORTS_PER_S = 10  # at most; then the range lasts for seven minutes
@@ -51,7 +51,7 @@ class EditorTlsPool(HTTPSConnectionPool):
 
 def use_editor_ports(session: requests.Session) -> None:
     """Make all later connections of `session` come from EDITOR_PORTS, in turn."""
-    adapter = OwnCaAdapter()
+    adapter = PrivateCaAdapter()
     adapter.poolmanager.pool_classes_by_scheme = {"http": EditorPool, "https": EditorTlsPool}
     for prefix in ("http://", "https://"):
         session.mount(prefix, adapter)

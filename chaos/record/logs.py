@@ -11,8 +11,8 @@ from common import background
 from common.quotes import shorten
 from common.scripts import read_script
 from environments.model import Machine
-from existing.cluster.session import AnySession
 from health.built import MALFORMED_ERRORS, UNREACHABLE_ERRORS
+from provisioning.any_session import AnySession
 from results.redaction import Redactor
 
 BEFORE_S, AFTER_S = 15.0, 10.0  # a cause comes before the failure, and may be logged after it

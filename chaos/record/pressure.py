@@ -17,7 +17,7 @@ from clients.ssh import Unreachable
 from common import background
 from common.core_speed import measure_core_speed
 from common.scripts import read_script
-from existing.cluster.session import AnySession
+from provisioning.any_session import AnySession
 
 INTERVAL_S, RECONNECT_S = 2.0, 6.0
 LOGIN_INTERVAL_S = 0.2  # logins to all machines at once would delay the first probes on a small computer

@@ -49,7 +49,7 @@ PORTS_TRIED = 100  # before a probe gives up
 # and the front page; with a page cache 43.
 PORTS_PER_S = 50
 BYPASS_LINES = "".join(f"{name}: {value}\r\n" for name, value in BYPASS_HEADERS.items())
-OWN_HEADERS: Mapping[str, str] = {"User-Agent": "haproof"}
+PROBE_HEADERS: Mapping[str, str] = {"User-Agent": "haproof"}
 
 
 class Response(NamedTuple):
@@ -145,7 +145,7 @@ class VisitorProbe(NetworkProbe):
     _turns: Iterator[int] = PrivateAttr(default_factory=count)  # its next() is atomic
 
     @abstractmethod
-    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = PROBE_HEADERS) -> Response:
         """Raises OSError and others without a response."""
 
     def fetch(self, path: str = "") -> tuple[int, bytes]:
@@ -165,7 +165,7 @@ class VisitorProbe(NetworkProbe):
         pages = [(self.path, self.passages), *self.other_pages.items()]
         turn, began_s = next(self._turns), time.monotonic()
         path, passages = pages[turn % len(pages)]
-        visit = plan_visit(turn, path, self.files) if self.as_browser else Visit(path, OWN_HEADERS)
+        visit = plan_visit(turn, path, self.files) if self.as_browser else Visit(path, PROBE_HEADERS)
         status, headers, body = self.request(visit.path, visit.headers)
         is_expected = status in (http.client.OK, self.other_status)
         is_read = self.whole_page or not is_expected
@@ -229,7 +229,7 @@ class PageProbe(VisitorProbe):
                     raise
         raise OSError(errno.EADDRINUSE, f"{PORTS_TRIED} ports in a row are in use on this machine")
 
-    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = PROBE_HEADERS) -> Response:
         """With HTTP/1.0, the body comes as it is, and ends with the connection."""
         # http.client takes three times the processor time, which the target may need.
         fields = "".join(f"{name}: {value}\r\n" for name, value in headers.items()) + BYPASS_LINES * self.past_cache
@@ -266,7 +266,7 @@ class UrlProbe(PageProbe):
     def _context(self) -> ssl.SSLContext:
         return create_tls_context(ca_text=self.ca)
 
-    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = PROBE_HEADERS) -> Response:
         """Over a new connection. Some caches ignore cookies, and others queries, so `past_cache` sends both."""
         with closing(http.client.HTTPConnection(self.host, self.port)) as connection:
             try:
@@ -365,7 +365,7 @@ class PublicPageProbe(VisitorProbe, KeepAliveProbe):
     kind: Literal["public-page"] = "public-page"
     name: str
 
-    def request(self, path: str, headers: Mapping[str, str] = OWN_HEADERS) -> Response:
+    def request(self, path: str, headers: Mapping[str, str] = PROBE_HEADERS) -> Response:
         """Over a connection that is kept."""
         sent = {**headers, **(BYPASS_HEADERS if self.past_cache else {})}
         return Response.of(*self._exchange("GET", path, "", sent, self.name))

@@ -30,10 +30,10 @@ from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWrit
 from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
 from clients.probe_login import build_login
 from clients.ssh import Shell
-from common.own_pages import find_own_pages
 from common.page import Listing, explain_incomplete_page, find_passages
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.scripts import read_script
+from common.site_pages import find_site_pages
 from environments.layout import LABELS
 from environments.model import Environment, Machine
 from environments.roles import Role
@@ -59,7 +59,7 @@ CACHE_INTERVAL_S = 0.1  # for cached pages, and for MetalLB's address beside a c
 STORED_WITHIN_S = 2.0  # a page that a cache does not store by then is not for readers
 ROW_INTERVAL_S, POST_INTERVAL_S, UPLOAD_INTERVAL_S = 0.1, 1.5, 2.0
 UPDATE_INTERVAL_S, READ_INTERVAL_S = 2.0, 1.0
-OWN_PAGES = 3  # take turns with the front page; few, so that one that fails is requested several times in a fault
+SITE_PAGES = 3  # take turns with the front page; few, so that one that fails is requested several times in a fault
 PAGE_COPIES = 2  # of each page, to find the texts that do not change with each request
 CONFIG_MAP = "haproof-drill"  # the name of the ConfigMap that the API probes read, and a label of all of theirs
 # They write to these in turn: one for each request that may be pending.
@@ -181,7 +181,7 @@ def learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageP
     Raises DeadlineExceeded without a whole page.
     """
     own = _read_copies(probe, probe.path)
-    others = {path: _read_copies(probe, path) for path in find_own_pages(probe.fetch, OWN_PAGES)}
+    others = {path: _read_copies(probe, path) for path in find_site_pages(probe.fetch, SITE_PAGES)}
     content = {
         "passages": find_passages(own),
         "other_pages": {path: find_passages(copies) for path, copies in others.items()},

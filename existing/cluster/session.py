@@ -135,9 +135,6 @@ class SiteSession:
             yield True
 
 
-AnySession = Session | SiteSession
-
-
 def recall_any(name_or_file: str) -> Session | SiteSession:
     """Open either kind of target for undoing its faults, without asking its Kubernetes API."""
     return open_site(name_or_file, recall=True) if is_existing_site(name_or_file) else open_session(name_or_file)

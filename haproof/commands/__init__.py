@@ -1,1 +1,1 @@
-"""Declares all commands but the lab's. A command imports its code only when it runs, so that help comes at once."""
+"""Declares all commands. A command imports its code only when it runs, so that help comes at once."""

@@ -14,7 +14,6 @@ from common.options import DEFAULT_ENV, GROUPS, Chaos, Confirm, Env, GiveUp, Jso
 from haproof.commands.chaos import heal, status
 from haproof.location import TREE
 
-MODULES = {"lab": "lab.__main__"}  # no other package may import the lab
 TO_PYTEST = {"allow_extra_args": True, "ignore_unknown_options": True}
 
 
@@ -24,7 +23,7 @@ class LazyGroups(QuickGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """As in click."""
         if args[0] in GROUPS:
-            module = importlib.import_module(MODULES.get(args[0], f"haproof.commands.{args[0]}"))
+            module = importlib.import_module(f"haproof.commands.{args[0]}")
             self.commands[args[0]] = typer.main.get_group(module.app)
             self.commands[args[0]].name = args[0]
         return super().resolve_command(ctx, args)
@@ -307,7 +306,7 @@ def restore(
     if not Path(source).is_file():
         raise CommandError(f"--print-sql: expected the file of a dump, such as FOLDER/site.sql, found {source}")
     # The process that a restore pipes into MySQL.
-    code = subprocess.call([sys.executable, "-m", "provisioning.backup.existing", source])
+    code = subprocess.call([sys.executable, "-m", "provisioning.dumps", source])
     if code < 0:
         raise CommandError(f"{source} cannot be printed: {signal.strsignal(-code)}")
     raise typer.Exit(1 if code else 0)

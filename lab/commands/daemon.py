@@ -55,7 +55,7 @@ def connect_to_api(daemon: DaemonRecord) -> Any:
     """Move this process into the lab's network, and return a client of its Proxmox VE API."""
     from proxmoxer import ProxmoxAPI  # noqa: PLC0415 - slow, and most commands do not need the API
 
-    from common.tls_adapter import OwnCaAdapter  # noqa: PLC0415
+    from common.tls_adapter import PrivateCaAdapter  # noqa: PLC0415
 
     state = Path(daemon.state)
     addresses = [each["address"] for each in list_hosts(daemon) if each["power"] == "on"]
@@ -70,5 +70,5 @@ def connect_to_api(daemon: DaemonRecord) -> Any:
         verify_ssl=str(state / "pve-root-ca.pem"),
         timeout=30,
     )
-    api._store["session"].mount("https://", OwnCaAdapter())  # proxmoxer has no option for it
+    api._store["session"].mount("https://", PrivateCaAdapter())  # proxmoxer has no option for it
     return api

@@ -6,12 +6,12 @@ Computers are compared in the reference cores of `common.core_speed`.
 import os
 import statistics
 import sys
-import textwrap
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 from common.core_speed import measure_core_speed
+from common.text import fill
 from environments.model import Environment
 from environments.roles import Role
 
@@ -74,7 +74,7 @@ def estimate_cores(environment: Environment) -> float:
 def warn_of_shortage(environment: Environment, processors: Processors) -> None:
     """Say on standard error if the processors are too slow for the environment's drills."""
     if shortage := explain_shortage(environment, processors):
-        sys.stderr.write(textwrap.fill(f"Warning: {shortage}", 80) + "\n")
+        sys.stderr.write(fill(f"Warning: {shortage}") + "\n")
 
 
 def explain_shortage(environment: Environment, processors: Processors) -> str:

@@ -10,7 +10,7 @@ MS_BIND = 0x1000  # linux/mount.h
 MS_REC = 0x4000
 MS_PRIVATE = 0x40000
 MNT_DETACH = 2
-OWN_NETWORK = Path("/proc/thread-self/ns/net")
+CURRENT_NETWORK = Path("/proc/thread-self/ns/net")
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _origins: dict[Path, int] = {}  # for each joined network namespace, a descriptor of the one that this process left
@@ -46,18 +46,18 @@ def join_network_of(pid: int) -> None:
     Raises OSError: EPERM when not root, ENOENT when the process is gone.
     """
     network = Path(f"/proc/{pid}/ns/net")
-    if (name := network.readlink()) != OWN_NETWORK.readlink():
+    if (name := network.readlink()) != CURRENT_NETWORK.readlink():
         with network.open() as handle:
             leave_joined_network()
             if name not in _origins:
-                _origins[name] = os.open(OWN_NETWORK, os.O_RDONLY)
+                _origins[name] = os.open(CURRENT_NETWORK, os.O_RDONLY)
                 os.dup(handle.fileno())  # stays open, or the kernel would give the name to a later namespace
             join_network(handle.fileno())
 
 
 def leave_joined_network() -> None:
     """Undo `join_network_of` for the calling thread; does nothing in any other network. Raises OSError."""
-    if (origin := _origins.get(OWN_NETWORK.readlink())) is not None:
+    if (origin := _origins.get(CURRENT_NETWORK.readlink())) is not None:
         join_network(origin)
 
 

@@ -76,9 +76,9 @@ def create_visitors_namespace() -> int:
 
 def create_namespace(link: str, bridge: str, address: str) -> int:
     """Create a network namespace with an address on `bridge`; it exists while the returned descriptor is open."""
-    original = os.open(namespace.OWN_NETWORK, os.O_RDONLY)
+    original = os.open(namespace.CURRENT_NETWORK, os.O_RDONLY)
     namespace.enter_new_network()
-    created = os.open(namespace.OWN_NETWORK, os.O_RDONLY)
+    created = os.open(namespace.CURRENT_NETWORK, os.O_RDONLY)
     namespace.join_network(original)
     with IPRoute() as links:
         links.link("add", ifname=link, kind="veth", peer={"ifname": "eth0", "net_ns_fd": created})

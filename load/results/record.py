@@ -316,11 +316,8 @@ def name_local_error(error: object) -> str:
 
 def write_whole(file: Path, text: str) -> None:
     """Only the owner can read the file. On a full disk, the file stays as it was, and the OSError names it."""
-    try:
-        with naming_path(file):
-            atomic_file.write_bytes(file, text.encode(), 0o600)
-    finally:
-        file.with_name(f".{file.name}.new").unlink(missing_ok=True)  # a run without a record must leave no folder
+    with naming_path(file):
+        atomic_file.write_bytes(file, text.encode(), 0o600)
 
 
 def write(file: Path, lines: Iterable[AnyLine]) -> None:

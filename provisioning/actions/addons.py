@@ -200,7 +200,7 @@ class ApiReady:
     def _state(self) -> str:
         try:
             reply = self.cluster.api.call_api(
-                "/readyz", "GET", auth_settings=["BearerToken"], response_type="str", _request_timeout=5
+                "/readyz", "GET", auth_settings=["BearerToken"], response_types_map={200: "str"}, _request_timeout=5
             )
         except ApiException as error:
             return f"returned {error.status}"

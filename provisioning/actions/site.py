@@ -14,11 +14,12 @@ from kubernetes import client
 from kubernetes.client.exceptions import ApiException
 
 from clients.kubernetes import REQUEST_TIMEOUT_S, UNAVAILABLE, Cluster
-from clients.private_route import RELAY, SshRoute, explain_failure
+from clients.private_route import SshRoute, explain_failure
 from clients.ssh import Shell
 from clients.wordpress import NO_DATABASE, WordPressClient, WordPressError
 from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
+from common.scripts import read_script
 from environments.layout import LABELS, NAME, NAMESPACE, PROBE_PATH, SELECTOR
 from environments.model import Environment
 from environments.roles import Role
@@ -219,8 +220,9 @@ def create_manifests(
 
 def create_private_route(shell: Shell) -> SshRoute:
     """The way of passwords to the site's replicas."""
-    labels = " ".join(f"--label {key}={value}" for key, value in LABELS.items())
-    script = f"exec bash -c {shlex.quote(RELAY.format(labels=labels, host=shell.environment.wordpress.vip))}"
+    labels = (f"--label={key}={value}" for key, value in LABELS.items())
+    relay = read_script(__file__, "relay.sh", shell.environment.wordpress.vip, *labels)
+    script = f"exec bash -c {shlex.quote(relay)}"
     workers = shell.environment.with_role(Role.WORKER)
     return SshRoute(commands={worker.name: tuple(shell.command(worker, script)) for worker in workers})
 

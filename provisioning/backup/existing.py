@@ -183,9 +183,3 @@ def _describe_memory(environment: Environment, copy_mib: int) -> str:
     line = f"use about {node_mib} MiB of memory on each data node, of {ndb.data_memory_mib} MiB"
     advised_mib = math.ceil(node_mib * MEMORY_RESERVE)
     return line if advised_mib <= ndb.data_memory_mib else f"{line}: first raise ndb.data_memory_mib to {advised_mib}"
-
-
-if __name__ == "__main__":
-    from provisioning.dumps.__main__ import main
-
-    main()

@@ -35,9 +35,6 @@ def list_protecting_applications(account: Account) -> list[Application]:
     return [each for each in account.applications_over(environment.public_side.public_host) if each.uris not in opened]
 
 
-list_guards = list_protecting_applications
-
-
 @dataclass(frozen=True)
 class FormsOpened:
     """Creates the policy and the applications of the open paths."""

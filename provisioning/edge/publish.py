@@ -19,7 +19,7 @@ from clients.cloudflare import (
     Record,
     ServiceToken,
     Tunnel,
-    find_own,
+    find_named,
 )
 from clients.local_state import State
 from clients.public import PublicHost
@@ -214,7 +214,7 @@ class AccessDeclared:
             build_people_policy(self._environment),
             build_suite_policy(self._environment, token.id if token else ""),
         ]
-        existing = [find_own(self._environment, policies, policy.name) for policy in declared]
+        existing = [find_named(self._environment, policies, policy.name) for policy in declared]
         lines += [f"policy {policy.name}" for policy in declared if policy not in existing]
         application = self._application(
             [policy.id for policy in existing if policy],
@@ -242,7 +242,7 @@ class AccessDeclared:
         policies = account.policies()
         ids = []
         for policy in (build_people_policy(self._environment), build_suite_policy(self._environment, token.id)):
-            found = find_own(self._environment, policies, policy.name)
+            found = find_named(self._environment, policies, policy.name)
             id_ = found.id if found else ""
             ids.append(id_ if found == policy else account.set_policy(replace(policy, id=id_)))
         application = self._application(ids, [providers[kind] for kind in self._declared_providers])

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from common.redaction import SECRET_LENGTH_MIN
-from environments.backup_place import explain_own_device, list_own_devices
+from environments.backup_place import explain_site_device, list_site_devices
 from environments.load import EnvironmentInvalid, merge_settings, validate_settings
 from environments.secret import SecretMissing, SecretRef
 from provisioning.init.prompt import InvalidAnswer
@@ -67,7 +67,7 @@ def _parse_repository(design: dict[str, Any], answer: str) -> str:
     if not answer:
         raise InvalidAnswer(expected)
     _check_backup(design, answer, SFTP_KEYS if answer.startswith("sftp:") else {})
-    if why := explain_own_device(answer, list_own_devices(validate_settings(design, Path()))):
+    if why := explain_site_device(answer, list_site_devices(validate_settings(design, Path()))):
         raise InvalidAnswer(f"this repository {why}; {expected}")
     return answer
 

@@ -77,7 +77,7 @@ class NasFolder:
         mark = f"test -s {folder}/{MARKER} || echo {text} > {folder}/{MARKER}"
         self._run_on_server(as_site(f"mkdir -p {folder}/{SITE} && {{ {mark}; }} || problem write"))
 
-    def require_own(self) -> None:
+    def require_marked(self) -> None:
         """It must have the marker of this target."""
         self._run_in_folder("true")
 

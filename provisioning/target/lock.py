@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from clients.local_state import EnvironmentLocked, LockHolder
-from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, RetryPolicy, select_own_vms
+from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, RetryPolicy, select_tagged_vms
 from common.background import repeating
 from environments.model import Environment
 
@@ -41,7 +41,7 @@ def read_configs(environment: Environment, hypervisor: ProxmoxClient) -> Configs
     Raises HypervisorError.
     """
     vmids = sorted(
-        vm.vmid for vm in select_own_vms(environment, hypervisor.vms()).values() if vm.on_node and not vm.template
+        vm.vmid for vm in select_tagged_vms(environment, hypervisor.vms()).values() if vm.on_node and not vm.template
     )
     with ThreadPoolExecutor(READERS) as pool:
         return dict(zip(vmids, pool.map(hypervisor.config, vmids), strict=True))

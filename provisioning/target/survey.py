@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
-from clients.proxmox import ProxmoxClient, Vm, select_own_vms
+from clients.proxmox import ProxmoxClient, Vm, select_tagged_vms
 from clients.ssh import HostKeyChanged, Shell, Unreachable
 from common.errors import ActionFailed
 from common.formats import explain_newer
@@ -157,7 +157,7 @@ class Survey:
         declared = {machine.name for machine in self.environment.machines}
         return {
             vm.name: vm
-            for vm in select_own_vms(self.environment, self.vms).values()
+            for vm in select_tagged_vms(self.environment, self.vms).values()
             if not vm.template and REMOVED_TAG not in vm.tags and vm.name not in declared
         }
 

@@ -9,7 +9,7 @@ import pytest
 from pytest_bdd import then, when
 
 from clients.kubernetes import REQUEST_TIMEOUT_S, Cluster
-from clients.proxmox import ProxmoxClient, select_own_vms
+from clients.proxmox import ProxmoxClient, select_tagged_vms
 from clients.reachability import is_responding
 from clients.ssh import Shell
 from common.errors import ActionFailed
@@ -119,7 +119,7 @@ def delete_orphaned_pods(cluster: Cluster, node: str) -> None:
 
 def delete_vm(environment: Environment, machine: Machine, hypervisor: ProxmoxClient) -> None:
     """Delete the VM of an extra machine, if it exists and belongs to this target; raises HypervisorError."""
-    vm = select_own_vms(environment, hypervisor.vms()).get(machine.vmid)
+    vm = select_tagged_vms(environment, hypervisor.vms()).get(machine.vmid)
     if vm is not None and vm.name == machine.name:
         if vm.status != "stopped":
             hypervisor.stop(machine.vmid)

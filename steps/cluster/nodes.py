@@ -377,7 +377,7 @@ def read_kubelet_configuration(cluster: Cluster, node: str) -> dict[str, Any]:
     answer = cluster.api.call_api(
         f"/api/v1/nodes/{node}/proxy/configz",
         "GET",
-        response_type="object",
+        response_types_map={200: "object"},
         auth_settings=["BearerToken"],
         _return_http_data_only=True,
         _request_timeout=30,

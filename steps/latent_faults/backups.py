@@ -7,7 +7,7 @@ from functools import partial
 from pytest_bdd import given, then
 
 from certificate.outlook import Outlook
-from clients.proxmox import select_own_vms
+from clients.proxmox import select_tagged_vms
 from common.quotes import select_errors
 from common.scripts import read_script
 from common.verdict import NotApplicable, NotTested
@@ -48,8 +48,8 @@ def has_chosen(environment: Environment) -> None:
 def is_on_another_device(target: Session, backup: Backup) -> None:
     """Looks for what the environment file does not show: the addresses of names, and further addresses of hosts."""
     environment = target.environment
-    devices = dict(backup_place.list_own_devices(environment))
-    if why := backup_place.explain_own_device(backup.repository, devices):
+    devices = dict(backup_place.list_site_devices(environment))
+    if why := backup_place.explain_site_device(backup.repository, devices):
         raise NotApplicable(f"backup.repository {why}")  # a limit of the design
     machine, repository = environment.with_role(Role.NFS)[0], create_variables(backup)["RESTIC_REPOSITORY"]
 
@@ -66,11 +66,11 @@ def is_on_another_device(target: Session, backup: Backup) -> None:
         devices |= {cidr.partition("/")[0]: f"the host {host}" for cidr in cidrs}
     own = target.shell.check(machine, "ip -o address | awk '{ print $4 }'").split()
     devices |= {cidr.partition("/")[0]: f"the site's machine {machine.name}" for cidr in own}
-    why = backup_place.explain_own_device(repository, devices)
+    why = backup_place.explain_site_device(repository, devices)
     if not why and (server := backup_place.find_server(repository)):
         if not (addresses := resolve(server)):
             raise NotTested(f"{machine.name} finds no address of {server}")
-        matches = (backup_place.describe_own_device(address, devices) for address in sorted(addresses))
+        matches = (backup_place.describe_site_device(address, devices) for address in sorted(addresses))
         why = next((f"is on {device}" for device in matches if device), "")
     assert not why, f"expected the repository on another device, found that it {why}"
 
@@ -97,7 +97,7 @@ def machine_backups_are_recent(target: Session, machine_backups: MachineBackups,
     """A machine without any backup may be new; it gets a warning once its uptime exceeds the maximum backup age."""
     age_max = timedelta(days=7 if " " in machine_backups.schedule else 1) + MACHINES_LATE_MAX
     rows = target.hypervisor.call("get", f"storage/{machine_backups.storage}/content", content="backup")
-    vms, now, failures = select_own_vms(target.environment, target.hypervisor.vms()), datetime.now(UTC), {}
+    vms, now, failures = select_tagged_vms(target.environment, target.hypervisor.vms()), datetime.now(UTC), {}
     for machine in target.environment.machines:
         newest_s = max((int(row["ctime"]) for row in rows if int(row.get("vmid", 0)) == machine.vmid), default=0)
         failures[machine.name] = failure_unless(

@@ -10,7 +10,7 @@ import requests
 from cryptography.hazmat.primitives.asymmetric import rsa
 from pytest_bdd import given, then, when
 
-from certificate.pytest_plugin import get_template
+from certificate.run.scenarios import get_template
 from clients.access import PIN_LIFE_S, InboxClient, outline_page
 from clients.cloudflare import PERMISSION_DENIED, ServiceToken
 from clients.pins import PinSource, open_pin_source

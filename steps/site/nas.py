@@ -25,7 +25,7 @@ def volume_is_own_folder(target: Session) -> Place:
     assert place, f"{expected}, found no volume"
     assert place.is_declared(target.environment), f"{expected}, found {place}"
     try:
-        NasFolder(target.shell, place).require_own()
+        NasFolder(target.shell, place).require_marked()
     except ActionFailed as error:
         if type(error) is not ActionFailed:  # nothing was read
             raise

@@ -17,15 +17,15 @@ from pytest_bdd import given, parsers, then, when
 
 from certificate.features import applies_to, needs_nas, needs_page_cache
 from certificate.outlook import Outlook
-from certificate.pytest_plugin import get_template
+from certificate.run.scenarios import get_template
 from chaos.drills import DRILLS
 from chaos.record.browser import CONSENT_COOKIE
 from clients.wordpress import Post, WordPressClient, summarize_page
 from common import background
-from common.own_pages import find_own_pages
 from common.page import explain_incomplete_page
 from common.page_cache import BYPASS_HEADERS, CacheResult, read_cache_label
 from common.poll import DeadlineExceeded, NotYet, poll
+from common.site_pages import find_site_pages
 from common.verdict import NotApplicable, NotTested
 from diagnosis.cause import Conclusion, SiteState
 from diagnosis.checks import ANSWER_S, diagnose
@@ -161,7 +161,7 @@ def sample_pages(caches: Caches) -> Mapping[str, str]:
         reply = reader.request("GET", path)
         return reply.status_code, reply.content
 
-    return {path: explain_uncached(reader, path) for path in ("/", *find_own_pages(fetch, SAMPLED_PAGES - 1))}
+    return {path: explain_uncached(reader, path) for path in ("/", *find_site_pages(fetch, SAMPLED_PAGES - 1))}
 
 
 @then("some of them are cached, and a warning says why the others are not")

@@ -15,7 +15,7 @@ import pytest
 from pytest_bdd import given, then, when
 
 from certificate.history.figures import RESTORE_FILE
-from certificate.pytest_plugin import EVIDENCE
+from certificate.run.scenarios import EVIDENCE
 from clients.proxmox import ProxmoxClient
 from clients.ssh import CommandResult, Shell
 from common.errors import ActionFailed

@@ -13,7 +13,6 @@ from ipaddress import IPv4Address
 from typing import Any
 
 import yaml
-from packaging.version import Version
 from pytest_bdd import given, then, when
 
 from chaos.record.services import FRONT_PAGE
@@ -30,6 +29,7 @@ from environments.model import Environment, Machine
 from provisioning.actions.addons import METALLB_NAMESPACE
 from provisioning.actions.metallb_key import SPEAKER
 from provisioning.session import Session
+from provisioning.target.releases import parse_version
 from steps.assertions import assert_no_failures, failure_unless
 from steps.cluster.pods import Pod, describe_state
 from steps.site.logins import shows_site_login
@@ -133,7 +133,7 @@ def list_announcing_nodes(cluster: Cluster, environment: Environment) -> set[str
         named, selectors = spec.get("ipAddressPools") or [], spec.get("ipAddressPoolSelectors") or []
         if environment.metallb.pool in {*named, *(select_names(pools, selectors) if selectors or not named else ())}:
             advertised |= select_names(nodes, spec.get("nodeSelectors") or [])
-    release = Version(environment.metallb.version).release
+    release = parse_version(environment.metallb.version)
     return advertised & ready - set(nodes(EXCLUDED) if release >= EXCLUDED_SINCE else ())
 
 

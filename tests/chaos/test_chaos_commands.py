@@ -21,7 +21,8 @@ from chaos.evaluation import command as judge
 from chaos.evaluation import readings, report
 from chaos.evaluation.outages import find_all_outages
 from chaos.faults import healer
-from chaos.faults.journal import HealFailed, Journal, PendingHeal
+from chaos.faults.journal import HealFailed, Journal
+from chaos.faults.kinds import PendingHeal
 from chaos.record.history import FILE
 from chaos.record.probe import ProbePlan, TcpProbe
 from chaos.record.recorder import RecorderFailed, start_recorder

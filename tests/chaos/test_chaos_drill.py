@@ -22,8 +22,8 @@ from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.evaluation.outages import explain_unsteady
 from chaos.evaluation.report import format_result
-from chaos.faults.journal import Journal, PendingHeal
-from chaos.faults.kinds import FilterFault
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import FilterFault, PendingHeal
 from chaos.faults.scripts import READ_DROPPED
 from chaos.planning import DrillNotStarted, describe_plan, select_targets
 from chaos.record import pressure, services, silence

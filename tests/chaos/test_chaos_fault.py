@@ -15,8 +15,8 @@ import pytest
 from chaos.budgets import BudgetContext
 from chaos.drills import DRILLS, Drill
 from chaos.faults import scripts
-from chaos.faults.journal import HealFailed, Journal, PendingHeal
-from chaos.faults.kinds import KINDS, FaultTarget, HypervisorFault, ShellFault
+from chaos.faults.journal import HealFailed, Journal
+from chaos.faults.kinds import KINDS, FaultTarget, HypervisorFault, PendingHeal, ShellFault
 from chaos.faults.selection import TargetUnavailable
 from chaos.limits import build_time_limit, outlast_takeovers
 from chaos.planning import count_machines_down, list_targets, select_targets

@@ -13,7 +13,8 @@ from chaos.drills import DRILLS, Drill, FaultStep
 from chaos.evaluation.report import format_result
 from chaos.faults import hosts, marks
 from chaos.faults.heal import heal_target
-from chaos.faults.journal import HealFailed, Journal, PendingHeal
+from chaos.faults.journal import HealFailed, Journal
+from chaos.faults.kinds import PendingHeal
 from chaos.faults.owner import Owner
 from chaos.planning import forecast_gaps, plan_rounds
 from chaos.runner import plan_drill

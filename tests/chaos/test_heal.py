@@ -14,8 +14,8 @@ from typer.testing import CliRunner
 from chaos.backups import explain_running_backup
 from chaos.existing import drills
 from chaos.faults import drain, marks
-from chaos.faults.journal import Journal, PendingHeal
-from chaos.faults.kinds import KINDS
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import KINDS, PendingHeal
 from clients.proxmox import HypervisorError, ProxmoxClient
 from clients.ssh import Shell
 from common.verdict import NotTested

@@ -10,7 +10,8 @@ import pytest
 
 from chaos.existing import drills
 from chaos.faults import drain, marks, owner
-from chaos.faults.journal import Journal, PendingHeal
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import PendingHeal
 from chaos.faults.owner import Owner
 from clients.proxmox import HypervisorError, ProxmoxClient
 from common.poll import poll

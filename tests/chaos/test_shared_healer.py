@@ -10,7 +10,8 @@ import pytest
 
 from chaos.faults import healer
 from chaos.faults.healer import SharedHealer
-from chaos.faults.journal import Journal, PendingHeal
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import PendingHeal
 from clients.local_state import State
 from tests.chaos.test_chaos_fault import create_programs
 

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.record.probe import PageProbe, ProbePlan, run_probe
 from chaos.record.services import learn_content
-from common.own_pages import SEARCH, find_own_pages
+from common.site_pages import SEARCH, find_site_pages
 from environments.model import Visit
 from load.run import list_pages
 from tests.common.test_page import render_posts
@@ -27,7 +27,7 @@ def write_sitemap(*paths, tag="urlset"):
 
 def find(documents, pages, count=10):
     texts = documents | {path: write_page(path) for path in pages}
-    return find_own_pages(lambda path: (200, texts[path].encode()) if path in texts else (404, b""), count)
+    return find_site_pages(lambda path: (200, texts[path].encode()) if path in texts else (404, b""), count)
 
 
 SITES = {
@@ -81,7 +81,7 @@ def test_listed_urls_lead_to_no_other_host_and_add_no_header():
             raise TimeoutError
         return 200, json.dumps([{"url": url} for url in urls]).encode()
 
-    assert find_own_pages(fetch, 10) == []
+    assert find_site_pages(fetch, 10) == []
     assert requested[-3:] == ["/example.net/a", "/b%20HTTP/1.0Cookie:%20c", "/%5Cexample.net"]
 
 

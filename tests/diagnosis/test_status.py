@@ -19,7 +19,7 @@ from proxmoxer import ProxmoxAPI, ResourceException
 from rich.console import Console
 from typer.testing import CliRunner
 
-from chaos.faults.journal import PendingHeal
+from chaos.faults.kinds import PendingHeal
 from clients.local_state import LockHolder, State
 from clients.proxmox import HypervisorError, ProxmoxClient, Vm
 from clients.public import PublicHost, PublicResponse

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces ne
 
 
 def read_network():
-    return namespace.OWN_NETWORK.readlink()
+    return namespace.CURRENT_NETWORK.readlink()
 
 
 def call_in_thread(function):

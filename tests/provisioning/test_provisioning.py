@@ -33,7 +33,7 @@ from clients.kubernetes import (
     unready_nodes,
 )
 from clients.local_state import EnvironmentLocked, State
-from clients.proxmox import ProxmoxClient, Vm, select_own_vms
+from clients.proxmox import ProxmoxClient, Vm, select_tagged_vms
 from clients.reachability import is_responding
 from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -278,7 +278,7 @@ def test_conflicting_machines_are_reported(environment: Environment, existing: V
 
 def test_select_own_vms_requires_exact_tag(environment: Environment) -> None:
     vms = {1: create_vm(1, "a", "haproof-lab"), 2: create_vm(2, "b", "haproof-laboratory"), 3: create_vm(3, "c")}
-    assert set(select_own_vms(environment, vms)) == {1}
+    assert set(select_tagged_vms(environment, vms)) == {1}
 
 
 def test_applied_vm_configuration_needs_no_change(environment: Environment) -> None:

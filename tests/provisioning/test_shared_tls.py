@@ -11,14 +11,14 @@ from kubernetes.client import Configuration
 from clients.cloudflare import Account
 from clients.kube_login import create_pool
 from common.tls import create_tls_context
-from common.tls_adapter import OwnCaAdapter
+from common.tls_adapter import PrivateCaAdapter
 from lab.daemon.certificates import ensure_certificate
 from tests.support.unreliable import ScriptedResponse, serve_responses
 
 
 def open_session(ca):
     session = requests.Session()
-    session.mount("https://", OwnCaAdapter())
+    session.mount("https://", PrivateCaAdapter())
     return lambda url: session.get(url, verify=ca).status_code
 
 

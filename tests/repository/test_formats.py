@@ -17,7 +17,8 @@ import pytest
 from certificate.history.archive import Archive
 from certificate.record import CertificateUnreadable, Record
 from chaos.evaluation.drill import evaluate_record
-from chaos.faults.journal import Journal, PendingHeal
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import PendingHeal
 from chaos.record.history import History, HistoryError
 from clients.local_state import State
 from clients.ssh import CommandResult

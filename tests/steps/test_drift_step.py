@@ -14,7 +14,7 @@ def test_only_changes_of_the_target_are_drift(environment, monkeypatch):
     action = SimpleNamespace(name="administration guarded", pending=lambda: lines)
     vms = {machine.vmid: SimpleNamespace(status="running") for machine in environment.machines}
     monkeypatch.setattr(drift, "create_actions", lambda *_: [action])
-    monkeypatch.setattr(drift, "select_own_vms", lambda *_: vms)
+    monkeypatch.setattr(drift, "select_tagged_vms", lambda *_: vms)
     target = mock.Mock(environment=environment)
     drift.no_drift("login before the administration", target)
     lines.append("change the policy")

@@ -26,7 +26,7 @@ FAULTS = (
     "chaos/drills.py",
     "chaos/schedule.py",
 )
-JUDGE = ("chaos/evaluation/*", "chaos/record/*", "chaos/budgets.py", "results/timers.py", "results/tolerances.py")
+JUDGE = ("chaos/evaluation/*", "chaos/record/*", "chaos/budgets.py", "results/*")
 CACHE = ("provisioning/page_cache/*", "*/page-cache*", "*/page_cache.py", "environments/cached.toml")
 HOSTS = ("*/hosts.py", "*/proxmox_ha.py", "lab/pve/*", "environments/cluster.toml")
 EXISTING = ("existing/*", "chaos/existing/*", "health/existing*", "*/existing_site.py", "environments/site.py")

@@ -13,7 +13,7 @@ from rich.console import Console
 
 from chaos.faults.journal import Journal
 from common.poll import NotYet, poll
-from common.tls_adapter import OwnCaAdapter
+from common.tls_adapter import PrivateCaAdapter
 from environments.load import find_environment, load_environment
 from health.built import TargetState
 from lab.daemon import namespace
@@ -133,7 +133,7 @@ def create_api_client(env: Path | str = "lab") -> ProxmoxAPI:
         verify_ssl=description.ca,
         timeout=30,
     )
-    api._store["session"].mount("https://", OwnCaAdapter())
+    api._store["session"].mount("https://", PrivateCaAdapter())
     return api
 
 

@@ -17,7 +17,7 @@ import pytest
 from certificate.record import Record
 from certificate.verdict import Outcome
 from chaos.record.ledger import delete_leftovers
-from clients.proxmox import select_own_vms
+from clients.proxmox import select_tagged_vms
 from common.verdict import Verdict
 from environments.roles import Role
 from lab import provider
@@ -130,7 +130,10 @@ def file(site, say):
 def owners_target(file, site, say):
     """The target with the owner's site. An ordinary build refuses a target whose restore was interrupted."""
     session, options = open_session(str(file)), (f"--env={file}", "--yes")
-    if not select_own_vms(session.environment, session.hypervisor.vms()) or run(say, "haproof", "build", *options)[0]:
+    if (
+        not select_tagged_vms(session.environment, session.hypervisor.vms())
+        or run(say, "haproof", "build", *options)[0]
+    ):
         assert run(say, "haproof", "restore", str(site), *options)[0] == 0
     session = open_session(str(file))
     wait_until_healthy(session, timeout_s=600)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from clients.local_state import State
-from clients.proxmox import Vm, select_own_vms
+from clients.proxmox import Vm, select_tagged_vms
 from clients.public import PublicHost
 from common.parallel import in_parallel
 from environments.roles import Role
@@ -45,7 +45,7 @@ def delete_target(session: Session) -> None:
             session.hypervisor.stop(vm.vmid)
         session.hypervisor.task("delete", f"qemu/{vm.vmid}")
 
-    vms = select_own_vms(session.environment, session.hypervisor.vms()).values()
+    vms = select_tagged_vms(session.environment, session.hypervisor.vms()).values()
     in_parallel([vm for vm in vms if not vm.template], delete)
     State.keep_identity(hash_placement(session.environment), "")
     session.state.remove()

@@ -17,7 +17,7 @@ import pytest
 import requests
 from rich.console import Console
 
-from clients.proxmox import select_own_vms
+from clients.proxmox import select_tagged_vms
 from clients.public import PublicHost
 from clients.wordpress import Media, Post, WordPressClient, png
 from environments.load import parse_environment
@@ -161,7 +161,7 @@ def target(lab_target: Session, request: pytest.FixtureRequest, monkeypatch: pyt
     build_target(lab_target)
     hypervisor, environment = lab_target.hypervisor, lab_target.environment
     declared = {machine.vmid for machine in environment.machines}
-    for vm in select_own_vms(environment, hypervisor.vms()).values():
+    for vm in select_tagged_vms(environment, hypervisor.vms()).values():
         if not vm.template and vm.vmid not in declared:
             hypervisor.task("delete", f"qemu/{vm.vmid}")
 

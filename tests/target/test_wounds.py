@@ -16,8 +16,8 @@ import pytest
 
 from chaos.drills import DRILLS as CATALOGUE
 from chaos.faults.healer import HEAL_TIMEOUT_S
-from chaos.faults.journal import Journal, PendingHeal
-from chaos.faults.kinds import KINDS
+from chaos.faults.journal import Journal
+from chaos.faults.kinds import KINDS, PendingHeal
 from chaos.planning import EXPIRES_AFTER_S
 from chaos.record.ledger import PREFIX, TABLE_PREFIX
 from common.poll import NotYet, poll

@@ -24,7 +24,7 @@ _NAMED_SITEMAP = re.compile(r"^sitemap:[ \t]*(\S+)", re.IGNORECASE | re.MULTILIN
 _LOCATION = re.compile(r"<loc>\s*(?:<!\[CDATA\[([^<]*)\]\]>|([^<]*))")
 
 
-def find_own_pages(fetch: Fetch, count: int) -> list[str]:
+def find_site_pages(fetch: Fetch, count: int) -> list[str]:
     """The paths of up to `count` whole pages other than the front page, of each type in turn.
 
     Only `fetch` sends requests: hosts that the site names are ignored.
