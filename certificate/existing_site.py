@@ -10,7 +10,7 @@ from certificate.limits import Limit
 from certificate.promises import EXISTING_SITE, Promise
 from certificate.record import MachineRecord, Notice
 from clients.kubeconfig import ClusterUnreadable
-from clients.proxmox import HypervisorError
+from clients.proxmox_transport import HypervisorError
 from clients.reachability import is_responding
 from environments.secret import SecretMissing
 from environments.site import OTHER

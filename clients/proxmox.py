@@ -7,12 +7,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Self, TypeVar
 
-from clients.proxmox_transport import LOCKED, PARSE_ERRORS, HypervisorError, RetryPolicy, TokenRejected, Transport
+from clients.proxmox_transport import LOCKED, HypervisorError, Transport
 from common.poll import DeadlineExceeded, NotYet, poll
 from environments.model import Machine
 from environments.target import Target
-
-__all__ = ["PARSE_ERRORS", "HypervisorError", "RetryPolicy", "TokenRejected"]  # callers need only this module
 
 LOG = logging.getLogger(__name__)
 TASK_TIMEOUT_S = 600

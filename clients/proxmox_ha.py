@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import PARSE_ERRORS, HypervisorError
 
 STARTED = "started"
 QUEUED = "queued"  # the manager reads its configuration every 10 s, and has no state for a new resource until then

@@ -17,7 +17,7 @@ from chaos.faults.journal import Journal
 from chaos.faults.kinds import PendingHeal
 from chaos.faults.marks import read_marks
 from clients.cloudflare import PROTECTED, Account
-from clients.proxmox import HypervisorError
+from clients.proxmox_transport import HypervisorError
 from clients.public import PublicHost, redirects_to_login
 from clients.ssh import HostKeyChanged, Unreachable
 from common import background

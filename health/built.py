@@ -28,7 +28,8 @@ from clients.kubernetes import (
     unready_workloads,
 )
 from clients.pods import read_etcd
-from clients.proxmox import TokenRejected, Vm, locate_machines, parse_cards, select_tagged_vms
+from clients.proxmox import Vm, locate_machines, parse_cards, select_tagged_vms
+from clients.proxmox_transport import TokenRejected
 from clients.public import PublicHost
 from clients.wordpress import WordPressClient
 from common import background

@@ -10,7 +10,8 @@ from kubernetes.client import V1Pod
 
 from clients.kubernetes import Cluster
 from clients.local_state import EnvironmentLocked, State
-from clients.proxmox import ProxmoxClient, RetryPolicy
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import RetryPolicy
 from clients.ssh import Shell
 from common.errors import ActionFailed
 from common.estimate import Durations

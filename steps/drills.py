@@ -28,7 +28,7 @@ from chaos.faults.journal import HealFailed
 from chaos.record.history import ORDER, UPDATE, History
 from chaos.runner import DrillRun, Observer, build_command
 from clients.local_state import EnvironmentLocked
-from clients.proxmox import HypervisorError
+from clients.proxmox_transport import HypervisorError
 from common.provider_interface import ProviderError
 from common.text import fill
 from common.verdict import Finding, Inconclusive, NotApplicable, NotTested, Verdict

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping
 import pytest
 from pytest_bdd import given, then, when
 
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from common.poll import DeadlineExceeded, NotYet, poll
 from common.verdict import NotApplicable
 from environments.model import Environment, Machine, MachineBackups

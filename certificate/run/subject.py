@@ -11,7 +11,8 @@ from certificate.outlook import Outlook
 from certificate.promises import Promise, read
 from certificate.record import MachineRecord, PromiseRecord, ScenarioRecord
 from certificate.run import front_page
-from clients.proxmox import HypervisorError, locate_machines
+from clients.proxmox import locate_machines
+from clients.proxmox_transport import HypervisorError
 from common.verdict import Verdict
 from environments.model import Environment
 from environments.secret import SecretMissing

@@ -12,7 +12,7 @@ from typing import Any
 from chaos.faults.cutoff import CUTOFFS
 from chaos.faults.drain import DRAIN
 from chaos.faults.kinds import KINDS, PendingHeal
-from clients.proxmox import PARSE_ERRORS
+from clients.proxmox_transport import PARSE_ERRORS
 from common import atomic_file
 from common.errors import CommandError, describe_error
 from environments.model import Machine

@@ -18,7 +18,8 @@ from chaos.faults.journal import HealFailed, Journal, takes_down, undo_faults
 from chaos.faults.kinds import PendingHeal
 from chaos.faults.owner import Owner
 from clients.local_state import EnvironmentLocked
-from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm, select_tagged_vms
+from clients.proxmox import OFFLINE, ProxmoxClient, Vm, select_tagged_vms
+from clients.proxmox_transport import HypervisorError
 from common.background import repeating
 from common.text import escape_line
 from provisioning.any_session import AnySession

@@ -5,7 +5,8 @@ from dataclasses import replace
 
 from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterUnreadable
 from clients.local_state import State, base
-from clients.proxmox import HypervisorError, select_tagged_vms
+from clients.proxmox import select_tagged_vms
+from clients.proxmox_transport import HypervisorError
 from environments.load import find_environment, load_site, require_site_files
 from environments.site import SiteMachine
 from existing.cluster.facts import SiteFacts

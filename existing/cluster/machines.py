@@ -7,8 +7,9 @@ from ipaddress import IPv4Address
 from uuid import UUID
 
 from clients.kubeconfig import Item
-from clients.proxmox import HypervisorError, ProxmoxClient, Vm
+from clients.proxmox import ProxmoxClient, Vm
 from clients.proxmox_ha import STARTED, HaManager
+from clients.proxmox_transport import HypervisorError
 from environments.roles import Role
 from environments.site import OTHER, ExistingSite, SiteMachine
 from existing.cluster.objects import CONTROL_PLANE_LABELS, get_labels

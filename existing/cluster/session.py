@@ -14,7 +14,8 @@ from pydantic import ValidationError
 
 from clients.kubeconfig import SYSTEM_NAMESPACE, ClusterReader, ClusterUnreadable, ClusterWriter, Item
 from clients.local_state import State, base
-from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError, RetryPolicy
 from clients.ssh import NO_LOGIN, Shell, Unreachable
 from common.command import spell
 from common.errors import ActionFailed, naming_path

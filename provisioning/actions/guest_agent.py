@@ -2,7 +2,8 @@
 
 import logging
 
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from clients.ssh import Shell
 from common.errors import ActionFailed
 from common.poll import DeadlineExceeded, NotYet, poll

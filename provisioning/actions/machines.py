@@ -12,7 +12,8 @@ from urllib.parse import quote, unquote
 import requests
 from tenacity import Retrying, retry_if_exception, stop_after_attempt
 
-from clients.proxmox import OFFLINE, HypervisorError, ProxmoxClient, Vm
+from clients.proxmox import OFFLINE, ProxmoxClient, Vm
+from clients.proxmox_transport import HypervisorError
 from clients.reachability import is_responding
 from clients.ssh import HostKeyChanged, Shell
 from common.errors import ActionFailed, explain_request_error

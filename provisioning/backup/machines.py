@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
-from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, parse_cards
+from clients.proxmox import ProxmoxClient, parse_cards
+from clients.proxmox_transport import PARSE_ERRORS, HypervisorError
 from environments.model import Environment, Machine, MachineBackups
 from provisioning.target.identity import format_identity
 

@@ -15,7 +15,7 @@ import typer
 from jinja2 import Environment as Templates
 from jinja2 import FileSystemLoader, StrictUndefined
 
-from clients.proxmox import PARSE_ERRORS, HypervisorError
+from clients.proxmox_transport import PARSE_ERRORS, HypervisorError
 from common.command import spell
 from common.errors import expecting
 from common.formats import FORMAT

@@ -5,7 +5,8 @@ from ipaddress import IPv4Interface
 from itertools import count
 from typing import Any
 
-from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, Vm
+from clients.proxmox import ProxmoxClient, Vm
+from clients.proxmox_transport import PARSE_ERRORS, HypervisorError
 from environments.model import Environment, Hypervisor, Machine, Network
 from provisioning.actions.machines import TEMPLATE_TAG
 from provisioning.init.prompt import Questions

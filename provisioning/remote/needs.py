@@ -11,7 +11,7 @@ import cloudflare
 
 from clients.cloudflare import Account
 from clients.local_state import State
-from clients.proxmox import HypervisorError
+from clients.proxmox_transport import HypervisorError
 from clients.redfish import RedfishClient, RedfishError
 from common.errors import ActionFailed
 from environments.model import Bmc, Environment, Machine, Manifest

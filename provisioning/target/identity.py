@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from clients.local_state import State
-from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError, RetryPolicy
 from common.errors import ActionFailed
 from environments.model import Environment, Machine
 

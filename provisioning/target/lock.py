@@ -19,7 +19,8 @@ from functools import partial
 from typing import Any
 
 from clients.local_state import EnvironmentLocked, LockHolder
-from clients.proxmox import PARSE_ERRORS, HypervisorError, ProxmoxClient, RetryPolicy, select_tagged_vms
+from clients.proxmox import ProxmoxClient, select_tagged_vms
+from clients.proxmox_transport import PARSE_ERRORS, HypervisorError, RetryPolicy
 from common.background import repeating
 from environments.model import Environment
 

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from clients.proxmox import PARSE_ERRORS, HypervisorError, locate_machines
+from clients.proxmox import locate_machines
+from clients.proxmox_transport import PARSE_ERRORS, HypervisorError
 from common.errors import ActionFailed
 from environments.model import Machine
 from environments.placement import place_machines

@@ -47,7 +47,7 @@ from chaos.record.ledger import DrillData
 from chaos.record.rates import Rates
 from chaos.runner import DrillRun
 from chaos.schedule import create_drill
-from clients.proxmox import HypervisorError
+from clients.proxmox_transport import HypervisorError
 from common.errors import ActionFailed
 from common.poll import poll
 from common.verdict import Finding, NotApplicable, NotTested, Verdict

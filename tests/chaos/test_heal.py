@@ -16,7 +16,8 @@ from chaos.existing import drills
 from chaos.faults import drain, marks
 from chaos.faults.journal import Journal
 from chaos.faults.kinds import KINDS, PendingHeal
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from clients.ssh import Shell
 from common.verdict import NotTested
 from existing.cluster.session import open_site

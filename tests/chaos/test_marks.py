@@ -13,7 +13,8 @@ from chaos.faults import drain, marks, owner
 from chaos.faults.journal import Journal
 from chaos.faults.kinds import PendingHeal
 from chaos.faults.owner import Owner
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from common.poll import poll
 from existing.cluster.session import open_site
 from tests.chaos.test_drains_and_hosts import ALLOWED, inject, is_cordoned, plan

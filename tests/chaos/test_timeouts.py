@@ -15,7 +15,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clients.local_state import State
-from clients.proxmox import ProxmoxClient, RetryPolicy
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import RetryPolicy
 from clients.ssh import Unreachable
 from clients.wordpress import WordPressClient
 from common.poll import DeadlineExceeded, NotYet

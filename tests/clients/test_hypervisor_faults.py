@@ -13,7 +13,8 @@ from unittest import mock
 import pytest
 import requests
 
-from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError, RetryPolicy
 from environments.load import find_environment, load_environment
 from environments.model import Hypervisor as HypervisorDescription
 from environments.secret import SecretRef

@@ -8,7 +8,8 @@ from unittest import mock
 
 import pytest
 
-from clients.proxmox import HypervisorError, Vm
+from clients.proxmox import Vm
+from clients.proxmox_transport import HypervisorError
 from environments.backup_place import lacks_choice
 from environments.load import EnvironmentInvalid, find_environment, load_environment, read_settings
 from provisioning.actions.machines import TEMPLATE_TAG

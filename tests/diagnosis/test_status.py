@@ -21,7 +21,8 @@ from typer.testing import CliRunner
 
 from chaos.faults.kinds import PendingHeal
 from clients.local_state import LockHolder, State
-from clients.proxmox import HypervisorError, ProxmoxClient, Vm
+from clients.proxmox import ProxmoxClient, Vm
+from clients.proxmox_transport import HypervisorError
 from clients.public import PublicHost, PublicResponse
 from clients.ssh import Shell
 from clients.wordpress import WordPressClient

@@ -27,7 +27,8 @@ from chaos.evaluation.drill import DrillResult, evaluate_record
 from chaos.record.history import History, HistoryError
 from clients import cloudflare as account
 from clients.cloudflare import TOKEN_DURATION, Account, Policy, ServiceToken, Tunnel
-from clients.proxmox import HypervisorError, ProxmoxClient, RetryPolicy, Vm
+from clients.proxmox import ProxmoxClient, Vm
+from clients.proxmox_transport import HypervisorError, RetryPolicy
 from common.errors import ActionFailed
 from environments.load import EnvironmentInvalid, find_environment, load_environment
 from environments.model import Edge, Environment

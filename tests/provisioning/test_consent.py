@@ -7,7 +7,8 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from common.statusline import Status, StatusLine
 from environments.model import Environment
 from environments.roles import Role

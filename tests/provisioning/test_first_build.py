@@ -16,7 +16,8 @@ from unittest import mock
 import pytest
 
 from clients.local_state import State, base
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from common.errors import ActionFailed
 from common.parallel import in_parallel
 from environments.load import find_environment, load_environment

@@ -6,7 +6,8 @@ from unittest import mock
 
 import pytest
 
-from clients.proxmox import HypervisorError, ProxmoxClient
+from clients.proxmox import ProxmoxClient
+from clients.proxmox_transport import HypervisorError
 from common.errors import ActionFailed
 from environments.load import find_environment, load_environment
 from environments.model import Environment, MachineBackups, Period

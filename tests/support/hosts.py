@@ -7,7 +7,8 @@ from pathlib import Path
 from unittest import mock
 
 from clients.local_state import State
-from clients.proxmox import ProxmoxClient, RetryPolicy, locate_machines
+from clients.proxmox import ProxmoxClient, locate_machines
+from clients.proxmox_transport import RetryPolicy
 from environments.load import find_environment, merge_settings, read_settings
 from environments.model import Environment
 from provisioning.actions.machines import MachineContext, MachinesReachable, TemplateMade, list_creation_actions

@@ -23,7 +23,8 @@ from kubernetes.client.exceptions import ApiException
 
 from clients.cloudflare import ORIGIN_TIMEOUTS, IngressRule, Record, Tunnel
 from clients.local_state import State
-from clients.proxmox import HypervisorError, Vm
+from clients.proxmox import Vm
+from clients.proxmox_transport import HypervisorError
 from clients.ssh import CommandResult, Unreachable
 from clients.wordpress import NO_DATABASE, WordPressError
 from common.errors import ActionFailed

@@ -1,6 +1,5 @@
 """The machines' disk image and the image `wordpress`, from Debian 13, with the settings of Debian 12's."""
 
-import hashlib
 import json
 import shutil
 from collections.abc import Mapping
@@ -52,11 +51,11 @@ class Template13(template.Template):
         for path, text in (template.FILES | template.NFS_FILES | {"etc/apt/sources.list": served}).items():
             (root / path).parent.mkdir(parents=True, exist_ok=True)
             (root / path).write_text(text)
-        run(["chroot", root, "sh", "-c", rename(template.SETUP.format(masked=" ".join(template.MASKED_UNITS)))])
+        run(["chroot", root, "sh", "-c", rename(template.SETUP)])
         shutil.rmtree(root / "var/cache/apt", ignore_errors=True)
         keep_licences(root, into / "licences")
         self._image(root, into / IMAGE)
-        (into / "SHA512SUMS").write_text(f"{hashlib.sha512((into / IMAGE).read_bytes()).hexdigest()}  {IMAGE}\n")
+        template.write_checksum(into / IMAGE)
         shutil.rmtree(root)
 
 
@@ -74,8 +73,7 @@ class WordPress13(wordpress.WordPress):
         progress("bootstrapped WordPress of Debian 13")
         apt.unpack(THEME, DEBIAN, root)
         keep_licences(root, into / "licences")
-        unused, waste = " ".join(wordpress.UNUSED), " ".join(f"/{path}" for path in wordpress.WASTE)
-        run(["chroot", root, "sh", "-c", rename(wordpress.SETUP.format(unused=unused, waste=waste))])
+        run(["chroot", root, "sh", "-c", rename(wordpress.SETUP)])
         for name, (path, mode) in wordpress.FILES.items():
             shutil.copyfile(wordpress.SOURCES / name, root / rename(path))
             (root / rename(path)).chmod(mode)

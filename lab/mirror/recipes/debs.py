@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from email.utils import formatdate
 from pathlib import Path
 
+from common.scripts import read_script
 from lab.mirror import versions
 from lab.mirror.command import run
 from lab.mirror.recipes import binaries
@@ -43,13 +44,7 @@ EnvironmentFile=-/etc/default/kubelet
 ExecStart=
 ExecStart=/usr/bin/kubelet $KUBELET_KUBECONFIG_ARGS $KUBELET_CONFIG_ARGS $KUBELET_KUBEADM_ARGS $KUBELET_EXTRA_ARGS
 """
-KUBELET_POSTINST = """\
-#!/bin/sh
-set -e
-if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
-deb-systemd-helper enable kubelet.service
-if [ -d /run/systemd/system ]; then systemctl start --no-block kubelet.service || true; fi
-"""
+KUBELET_POSTINST = read_script(__file__, "kubelet-postinst.sh")
 
 
 @dataclass(frozen=True)

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from common.scripts import read_script
 from lab.mirror import versions
 from lab.mirror.command import run
 from lab.mirror.recipes.bootstrap import bootstrap, keep_licences
@@ -56,20 +57,7 @@ CMAKE_OPTIONS = {
     "CMAKE_CXX_FLAGS_RELEASE": "-O1 -DNDEBUG",
 }
 # As in MySQL's own packages, the server's package creates the user and the data directory, and starts the server.
-POSTINST = """\
-#!/bin/sh
-set -e
-getent group mysql >/dev/null || groupadd --system mysql
-getent passwd mysql >/dev/null || \\
-    useradd --system --gid mysql --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin mysql
-install -d -o mysql -g mysql -m 750 /var/lib/mysql /var/lib/mysql-files
-[ -n "$(ls -A /var/lib/mysql)" ] || mysqld --initialize-insecure --user=mysql
-deb-systemd-helper enable mysql.service
-if [ -d /run/systemd/system ]; then
-    systemctl daemon-reload
-    deb-systemd-invoke start mysql.service || true
-fi
-"""
+POSTINST = read_script(__file__, "mysql-postinst.sh")
 UNIT = """\
 [Unit]
 Description=MySQL server with its default configuration

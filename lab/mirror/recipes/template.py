@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import lab.nfs
+from common.scripts import read_script
 from lab.mirror import apt, versions
 from lab.mirror.command import run
 from lab.mirror.recipes.bootstrap import bootstrap, keep_licences
@@ -81,19 +82,7 @@ FILES = {
 }
 NFS = Path(lab.nfs.__file__).parent
 NFS_FILES = {f"usr/lib/haproof/nfs/{path.name}": path.read_text() for path in sorted(NFS.glob("*.py"))}
-SETUP = """\
-set -eu
-# Set aside before the package comes that brings it: where the kernel has no NFS client, the real one mounts nothing.
-dpkg-divert --quiet --local --no-rename --divert /sbin/mount.nfs.kernel --add /sbin/mount.nfs
-chmod 755 /usr/sbin/mount.nfs
-useradd --create-home --shell /bin/bash --password '*' debian
-echo 'debian ALL=(ALL) NOPASSWD:ALL' > /etc/sudoers.d/90-debian
-chmod 440 /etc/sudoers.d/90-debian
-systemctl enable shared-mounts.service ssh.service
-systemctl mask {masked}
-rm -f /etc/ssh/ssh_host_* /etc/machine-id /var/lib/dbus/machine-id
-: > /etc/machine-id
-"""
+SETUP = read_script(__file__, "template.sh", *MASKED_UNITS)
 
 
 @dataclass(frozen=True)
@@ -121,12 +110,11 @@ class Template:
             f"deb {self.mirror}{apt.path_of(source)} {source.suite} {' '.join(source.components)}" for source in sources
         ]
         (root / "etc/apt/sources.list").write_text("\n".join(served) + "\n")
-        run(["chroot", root, "sh", "-c", SETUP.format(masked=" ".join(MASKED_UNITS))])
+        run(["chroot", root, "sh", "-c", SETUP])
         shutil.rmtree(root / "var/cache/apt", ignore_errors=True)
         keep_licences(root, into / "licences")
         self._image(root, into / IMAGE)
-        digest = hashlib.sha512((into / IMAGE).read_bytes()).hexdigest()
-        (into / "SHA512SUMS").write_text(f"{digest}  {IMAGE}\n")
+        write_checksum(into / IMAGE)
         shutil.rmtree(root)
 
     def _image(self, root: Path, image: Path) -> None:
@@ -137,3 +125,10 @@ class Template:
         # Block and journal sizes for a large disk; half as many inodes, so that a drill can use them up in time.
         blocks = ("-b", "4096", "-i", "32768", "-J", "size=64")
         run(["mke2fs", "-q", "-t", "ext4", *blocks, "-d", root, "-L", "root", image, f"{used_kib * 4 // 3 + 131072}k"])
+
+
+def write_checksum(image: Path) -> None:
+    """Write the file SHA512SUMS beside an image."""
+    with image.open("rb") as file:
+        digest = hashlib.file_digest(file, "sha512").hexdigest()
+    image.with_name("SHA512SUMS").write_text(f"{digest}  {image.name}\n")

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from common.scripts import read_script
 from lab.mirror import apt, versions
 from lab.mirror.command import run
 from lab.mirror.recipes.bootstrap import bootstrap, keep_licences
@@ -54,12 +55,7 @@ FILES = {
     "etc/default/locale": "LANG=C.UTF-8\n",
     "etc/fstab": "LABEL=root / ext4 rw,discard,errors=remount-ro 0 1\n",
 }
-SETUP = """\
-set -eu
-rm -f /etc/ssh/ssh_host_* /etc/machine-id /var/lib/dbus/machine-id /etc/hostname
-: > /etc/machine-id
-sed -i /^force-unsafe-io$/d /etc/dpkg/dpkg.cfg.d/*
-"""
+SETUP = read_script(__file__, "virtual.sh")
 
 
 @dataclass(frozen=True)

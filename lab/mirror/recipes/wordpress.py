@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from common.scripts import read_script
 from lab.mirror import apt, versions
 from lab.mirror.command import run
 from lab.mirror.recipes.bootstrap import bootstrap, keep_licences
@@ -68,24 +69,7 @@ WASTE = (
 )
 # Debian's package links to files of other packages; the links are replaced by these files, as in the official image.
 # Debian's own configuration is left out. The web server writes its logs to /dev/stdout and /dev/stderr.
-SETUP = """\
-set -eu
-a2enmod --quiet expires remoteip rewrite
-for program in apache2 cli; do
-    rm /etc/php/8.2/$program/php.ini
-    ln -s /etc/php/8.2/mods-available/wordpress.ini /etc/php/8.2/$program/conf.d/90-wordpress.ini
-done
-dpkg --purge --force-depends {unused}
-mkdir -p /usr/src
-cp -RL /usr/share/wordpress /usr/src/wordpress
-rm -f /usr/src/wordpress/wp-config.php /usr/src/wordpress/.htaccess
-rm -rf {waste} /var/www/html
-install -d /var/log /var/log/apache2 /var/cache
-ln -s /dev/stderr /var/log/apache2/error.log
-ln -s /dev/stdout /var/log/apache2/access.log
-ln -s /dev/stdout /var/log/apache2/other_vhosts_access.log
-install -d -o www-data -g www-data /var/www/html
-"""
+SETUP = read_script(__file__, "wordpress.sh", " ".join(UNUSED), " ".join(f"/{path}" for path in WASTE))
 
 
 @dataclass(frozen=True)
@@ -107,8 +91,7 @@ class WordPress:
         bootstrap(root, PACKAGES, variant="minbase", dpkg_options=DPKG_OPTIONS)
         progress("bootstrapped WordPress")
         keep_licences(root, into / "licences")
-        waste = " ".join(f"/{path}" for path in WASTE)
-        run(["chroot", root, "sh", "-c", SETUP.format(unused=" ".join(UNUSED), waste=waste)])
+        run(["chroot", root, "sh", "-c", SETUP])
         for name, (path, mode) in FILES.items():
             shutil.copyfile(SOURCES / name, root / path)
             (root / path).chmod(mode)
