@@ -139,7 +139,7 @@ def test_verdict_is_written_before_picture(folder: Path, monkeypatch: pytest.Mon
 
     @contextmanager
     def lock_target(*_: object) -> Iterator[object]:
-        yield SimpleNamespace(environment=ENVIRONMENT, state=State(folder)), None
+        yield Session(ENVIRONMENT, State(folder)), None
 
     monkeypatch.setattr(report, "render_svg", FAIL)
     monkeypatch.setattr(commands, "_lock_target", lock_target)

@@ -104,6 +104,8 @@ class FakeSession:
     cluster: object
     limit_s: float | None = None
     shell: object = None
+    list_drainable_nodes = Session.list_drainable_nodes
+    require_built = Session.require_built
 
 
 @dataclass

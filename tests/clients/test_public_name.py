@@ -15,6 +15,7 @@ from load.run import LoadNotStarted, resolve_target
 from provisioning.bringup import create_actions
 from provisioning.edge.publish import HostNamed, TunnelDeclared
 from provisioning.removal import _dns_records
+from provisioning.session import Session
 from tests.support.live_edge import live_edge
 
 
@@ -88,7 +89,7 @@ def test_commands_do_not_look_up_a_host_without_record(account, lookups):
         with pytest.raises(OSError, match="no DNS record yet"):
             request()
     with pytest.raises(LoadNotStarted, match="no DNS record yet"):
-        resolve_target(mock.Mock(environment=account.environment), "public")
+        resolve_target(Session(account.environment, mock.Mock()), "public")
     assert lookups == []
 
 

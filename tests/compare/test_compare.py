@@ -23,6 +23,7 @@ from clients.local_state import State
 from common.verdict import NotTested
 from haproof.commands.main import app
 from nightly.runs import Commands
+from provisioning.session import Session
 from results.redaction import Redactor
 from results.timers import TIMERS, Timers
 from tests.support.drill_records import Loss, create_record, load
@@ -57,7 +58,7 @@ def drill(tmp_path, monkeypatch):
 
     @contextmanager
     def lock_target(*_):
-        yield SimpleNamespace(environment=load("lab"), state=State(tmp_path)), None
+        yield Session(load("lab"), State(tmp_path)), None
 
     def create_run(_session, _healer, planned, seed, folder, *_):
         def run():

@@ -51,9 +51,10 @@ from load.results.samples import Sampler
 from load.run import insert_lines
 from load.subject import create_subject
 from load.workers.arrivals import Shape, build_segments, compute_arrivals, duration_s
+from provisioning.session import Session
 
 LAB = load_environment(find_environment("lab"))
-LAB_SUBJECT = create_subject(SimpleNamespace(environment=LAB))
+LAB_SUBJECT = create_subject(Session(LAB, None))
 RATES = st.floats(0.5, 50)
 
 

@@ -38,9 +38,15 @@ UNLOCKED = SimpleNamespace(locked=lambda _: nullcontext())
 
 
 def create_session(**changes: Any) -> Any:
-    return SimpleNamespace(
-        environment=LAB.model_copy(update=changes), shell=None, state=UNLOCKED, cluster=None, locked=UNLOCKED.locked
+    session = SimpleNamespace(
+        require_built=lambda: session,
+        environment=LAB.model_copy(update=changes),
+        shell=None,
+        state=UNLOCKED,
+        cluster=None,
+        locked=UNLOCKED.locked,
     )
+    return session
 
 
 @pytest.fixture

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -28,6 +27,7 @@ from load.results.record import LINE, RecordHeader, read
 from load.run import CoordinatorAddress, LoadIncomplete, LoadNotStarted, check_site, find_free_port, resolve_target, run
 from load.subject import create_subject
 from load.workers.arrivals import Shape, build_segments
+from provisioning.session import Session
 from tests.load.test_load import HEADER, LAB, LAB_SUBJECT, create_plan
 from tests.support.live_site import private_network
 from tests.support.processes import list_children
@@ -547,7 +547,7 @@ def test_no_load_is_sent_to_a_site_that_does_not_work() -> None:
     with site() as server, pytest.raises(LoadNotStarted, match="returns 503 instead of 200 before any load"):
         check_site(LAB_SUBJECT, create_plan(url(server, "/broken")))
     with pytest.raises(LoadNotStarted, match="expected vip, public, or a URL"):
-        resolve_target(SimpleNamespace(environment=LAB), "elsewhere")  # type: ignore[arg-type]
+        resolve_target(Session(LAB, None), "elsewhere")
 
 
 def test_no_load_is_sent_to_a_url_that_redirects_or_has_no_content() -> None:
@@ -568,7 +568,7 @@ def test_public_host_may_have_a_private_ca_and_no_fixed_address(tmp_path: Path) 
     values = {"public_host": "localhost", "ca": str(ca), "resolve": None, "api_url": "https://127.0.0.1:1/client/v4"}
     edge = LAB.public_side.model_copy(update=values)
     environment = LAB.model_copy(update={"edge": edge})
-    session = SimpleNamespace(environment=environment, state=State(tmp_path))
+    session = Session(environment, State(tmp_path))
     target = resolve_target(session, "public")  # type: ignore[arg-type]
     with site() as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)

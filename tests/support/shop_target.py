@@ -15,6 +15,7 @@ def aim_at_shop(monkeypatch, port: int, *, test_shop: bool = True, **load) -> Si
     wordpress = LAB.wordpress.model_copy(update={"vip": f"127.0.0.1:{port}", "test_shop": test_shop})
     changes = {"wordpress": wordpress, "edge": None, "load": LAB.load.model_copy(update={"think_s": 0} | load)}
     session = SimpleNamespace(
+        require_built=lambda: session,
         environment=LAB.model_copy(update=changes),
         cluster=SimpleNamespace(core=None),
         database=SimpleNamespace(site=SimpleNamespace(database="shop"), query=lambda _: []),
