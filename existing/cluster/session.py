@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import NoReturn
 
 from pydantic import ValidationError
@@ -17,6 +16,7 @@ from clients.local_state import State, base
 from clients.proxmox import ProxmoxClient
 from clients.proxmox_transport import HypervisorError, RetryPolicy
 from clients.ssh import NO_LOGIN, Shell, Unreachable
+from common import atomic_file
 from common.command import spell
 from common.errors import ActionFailed, naming_path
 from common.provider_interface import import_provider
@@ -208,9 +208,9 @@ def _list_recorded(site: ExistingSite, path: Path) -> set[str]:
 
 
 def _record(session: SiteSession, path: Path) -> None:
-    with naming_path(session.state.folder), NamedTemporaryFile("w", dir=session.state.folder, delete=False) as new:
-        new.write(session.facts.model_dump_json())
-    Path(new.name).replace(_get_facts_file(session.site, session.state))
+    file, facts = _get_facts_file(session.site, session.state), session.facts.model_dump_json()
+    with naming_path(session.state.folder):
+        atomic_file.write_bytes(file, facts.encode(), 0o600, is_shared=True)
     (session.state.folder / ORIGIN).write_text(session.facts.origin, encoding="utf-8")
     for place in _list_places(session.site, path):
         State.keep_identity(place, session.facts.identity)

@@ -1,4 +1,4 @@
-"""A WordPress from elsewhere, as a folder with its `wp-content` and a dump of its database (docs/import.md)."""
+"""A site to import: a folder with the site's `wp-content` and a dump of the site's database (docs/import.md)."""
 
 import math
 import os
