@@ -48,21 +48,26 @@ class Environment(Section):
 
     format: Annotated[
         int,
-        Field(ge=1, description="version of the file's format; haproof refuses a newer one than its own", examples=[3]),
+        Field(
+            ge=1,
+            description="version of the file's format; haproof refuses a format that is newer than it knows",
+            examples=[3],
+        ),
     ] = FORMAT
     extends: Annotated[
         tuple[str, ...],
         Field(
-            description="files whose settings this one changes: names of environments, or paths that end in `.toml`. A "
-            "later one overrides an earlier one. Tables are merged, and machines with the same name",
+            description="files whose settings this file inherits: names of environments, or paths that end in "
+            "`.toml`. A later file overrides an earlier file. Tables are merged, and so are machines "
+            "with the same name",
             examples=[["seed"]],
         ),
     ] = ()
     without: Annotated[
         tuple[str, ...],
         Field(
-            description="tables and machines of those files that this one leaves out. `backup` is also the choice to "
-            "go without backups, whether or not those files have that table",
+            description="inherited tables and machines to leave out. To run a site without backups, list `backup`, "
+            "even if no inherited file has that table",
             examples=[["edge", "srv-tunnel01"]],
         ),
     ] = ()
@@ -80,14 +85,16 @@ class Environment(Section):
         PageCache | None, Field(description="if absent, WordPress renders each page for each request")
     ] = None
     mail: Annotated[Mail | None, Field(description="if absent, the site sends no e-mail without a plugin")] = None
-    backup: Annotated[Backup | None, Field(description="if absent, `check` fails, unless `without` has `backup`")] = (
-        None
-    )
+    backup: Annotated[
+        Backup | None, Field(description="backups; if absent, `haproof check` fails, unless `without` lists `backup`")
+    ] = None
     machine_backups: Annotated[
         MachineBackups | None, Field(description="if absent, Proxmox VE makes no backups of the machines")
     ] = None
     helm: Annotated[Helm | None, Field(description="if absent, Helm is not installed")] = None
-    edge: Annotated[Edge | None, Field(description="if absent, the site is only at its virtual address")] = None
+    edge: Annotated[
+        Edge | None, Field(description="Cloudflare; if absent, the site is reachable only at its virtual address")
+    ] = None
     chaos: Annotated[Chaos, Field(description="limits of drills")] = Chaos()
     nightly: Annotated[Nightly, Field(description="nightly tests and their messages")] = Nightly()
     load: Annotated[Load, Field(description="traffic of load tests")] = Load()

@@ -33,23 +33,25 @@ INTRODUCTION = """\
 One TOML file describes a target that haproof builds; `haproof init NAME` writes one. An existing site has
 [another kind of file](reference/site-file.md).
 
-- **Secrets** are references: `env:NAME` reads an environment variable, `file:PATH` a file.
-- **Check** a file with `haproof plan --env my.toml`. It reports up to eight errors, and what a build would change.
-- **Limits:** UTF-8, at most 1 MiB, keys of at most 20 parts, and 50 files in all with `extends`.
+- **Secrets** are references: `env:NAME` reads an environment variable, and `file:PATH` reads a file.
+- **Check** a file with `haproof plan --env my.toml`. It lists up to eight errors, or what a build would change.
+- **Limits:** a file is UTF-8, and has at most 1 MiB. A dotted key has at most 20 parts. With `extends`, an
+  environment has at most 50 files.
 - **Before you edit** the file of a live site, read [edits.md](edits.md).
 - **Editors** with [Taplo](https://taplo.tamasfe.dev), such as VS Code with the extension “Even Better TOML”, complete
-  keys and show these descriptions. They find the schema by the file's first line, with a path relative to the file:
-  `#:schema ./environment.schema.json`. For a copy in the repository's root, write
+  keys and show these descriptions. The file's first line names the schema, by a path relative to the file:
+  `#:schema ./environment.schema.json`. For a file in the root of a clone, write
   `#:schema environments/environment.schema.json`.
 
-Examples are from `seed.toml`, or from `lab.toml` where that has no such key. In a clone,
+Most examples are from `seed.toml` or `lab.toml`. In a clone,
 `python -m environments.reference` writes this page and the schema from `environments/model.py`.
 """
 SITE_INTRODUCTION = """\
 # The file of an existing site
 
-The key `kubeconfig` makes a file that of an [existing site](../start/existing-site.md); that page has examples.
-Relative paths start at the current folder. Secrets and limits are those of [other files](../environment.md).
+A file with the key `kubeconfig` describes an existing site. [The guide](../start/existing-site.md) has examples.
+Relative paths start at the current folder. The rules for secrets and sizes are those of
+[the environment file](../environment.md).
 
 In a clone, `python -m environments.reference` writes this page from `environments/site.py`.
 """

@@ -31,19 +31,28 @@ class Site(Section):
     """Where visitors reach the site, and the user who writes during drills."""
 
     url: Annotated[Url, Field(description="address of the front page")]
-    ca: Annotated[str | None, Field(description="CA file for its certificate; the system's CAs if absent")] = None
+    ca: Annotated[str | None, Field(description="CA file for the site's certificate; the system's CAs if absent")] = (
+        None
+    )
     user: Annotated[str | None, Field(min_length=1, description="a WordPress author made for drills")] = None
     application_password: Annotated[SecretRef | None, Field(description="an application password of `user`")] = None
     password: Annotated[
         SecretRef | None, Field(description="the login password of `user`, for a site without HTTPS")
     ] = None
     workload: Annotated[
-        str | None, Field(description="`NAMESPACE/deployment/NAME`, if no route of `url` leads to it")
+        str | None,
+        Field(description="the site's workload as `NAMESPACE/deployment/NAME`, if haproof cannot find it from `url`"),
     ] = None
     database: Annotated[
         str | None, Field(pattern=r"^[\w.:\[\]-]+$", description="host of the database, if the Pods do not show it")
     ] = None
-    probe: Annotated[str | None, Field(pattern=r"^/[!-~]*$", description="path to request instead of pages")] = None
+    probe: Annotated[
+        str | None,
+        Field(
+            pattern=r"^/[!-~]*$",
+            description="for applications other than WordPress: a path to request instead of pages",
+        ),
+    ] = None
 
     @field_validator("url", mode="before")
     @classmethod
@@ -94,7 +103,13 @@ class SiteHypervisor(Section):
     token_id: Annotated[str, Field(pattern=r"^[^@!\s]+@[^@!\s]+![^@!\s]+$", description="`USER@REALM!NAME`")]
     token: Annotated[SecretRef, Field(description="the API token's value")]
     ca: Annotated[str | None, Field(description="CA file for the API's certificate")] = None
-    tag: Annotated[str | None, Field(pattern=r"^haproof-[a-z0-9_.-]+$", description="`haproof-NAME` if absent")] = None
+    tag: Annotated[
+        str | None,
+        Field(
+            pattern=r"^haproof-[a-z0-9_.-]+$",
+            description="tag that a VM needs before drills may hit it; `haproof-NAME` if absent",
+        ),
+    ] = None
     provider: Annotated[str | None, Field(description="Python package that starts the hypervisor")] = None
     provider_options: Annotated[dict[str, str], Field(description="options of the provider")] = {}  # noqa: RUF012
     hosts: Annotated[dict[str, ClusterHost], Field(description="hosts whose power drills may cut")] = {}  # noqa: RUF012
@@ -108,17 +123,21 @@ class SiteHypervisor(Section):
 
 
 class SiteChaos(Chaos):
-    """The limits of drills, and what the owner knows of the stores."""
+    """The limits of drills, and how to tell that databases and storage are healthy."""
 
-    accepted_risks: Annotated[tuple[str, ...], Field(description="risks as a refused drill names them")] = ()
+    accepted_risks: Annotated[
+        tuple[str, ...], Field(description="risks that drills may take; a refused drill prints the names")
+    ] = ()
     health_command: Annotated[
         str | None,
         Field(
-            pattern=r"^\s*[^\s\x00][^\x00]*$", description="shell command that succeeds while all stores are healthy"
+            pattern=r"^\s*[^\s\x00][^\x00]*$",
+            description="shell command that succeeds while all databases and storage are healthy",
         ),
     ] = None
     settle_s: Annotated[
-        float | None, Field(gt=0, le=86400, description="how long stores need to catch up after a fault")
+        float | None,
+        Field(gt=0, le=86400, description="least time between two drills, so that databases and storage can catch up"),
     ] = None
     drain: Annotated[bool, Field(description="whether certifications and nightly runs also drain each node")] = False
     drain_timeout_s: Annotated[float, Field(ge=1, le=3600, description="a drain that takes longer has failed")] = 180
@@ -152,35 +171,40 @@ class ExistingSite(Section):
     """A site that haproof did not build. Its `machines` are empty until they are discovered."""
 
     format: Annotated[int, Field(ge=1, description="version of the file's format")] = FORMAT
-    extends: Annotated[tuple[str, ...], Field(description="files whose settings this one changes")] = ()
-    without: Annotated[tuple[str, ...], Field(description="tables of those files that this one leaves out")] = ()
+    extends: Annotated[tuple[str, ...], Field(description="files whose settings this file inherits")] = ()
+    without: Annotated[tuple[str, ...], Field(description="inherited tables to leave out")] = ()
     name: Annotated[Name, Field(description="name of the environment; `--chaos` must repeat it")]
     kubeconfig: Annotated[str, Field(pattern=r"^[^\x00]+$", description="file with the login to the cluster")]
-    context: Annotated[str | None, Field(description="context of that file; its current one if absent")] = None
+    context: Annotated[str | None, Field(description="context in the kubeconfig; the current context if absent")] = None
     site: Annotated[Site, Field(description="the site")]
     other_machines: Annotated[
-        dict[Name, IPv4Address], Field(description="machines that the site needs and Kubernetes does not know")
+        dict[Name, IPv4Address],
+        Field(description="machines outside Kubernetes that the site needs, as `NAME = ADDRESS`"),
     ] = {}  # noqa: RUF012 - Pydantic copies it
     virtual_addresses: Annotated[
-        tuple[str, ...], Field(description="addresses or names of the database or of NFS that the machines serve")
+        tuple[str, ...],
+        Field(
+            description="virtual addresses or names of the database or of NFS, which move between the site's machines"
+        ),
     ] = ()
     shared_volumes: Annotated[
         tuple[str, ...], Field(description="the site's hostPath volumes that are the same network mount on all nodes")
     ] = ()
     disposable_volumes: Annotated[
-        tuple[VolumeName, ...], Field(description="volumes that hold no data, as `NAMESPACE/WORKLOAD/VOLUME`")
+        tuple[VolumeName, ...], Field(description="volumes whose content may be lost, as `NAMESPACE/WORKLOAD/VOLUME`")
     ] = ()
     multi_writer_volumes: Annotated[
         tuple[VolumeName, ...], Field(description="volumes that several Pods may write, as `NAMESPACE/WORKLOAD/VOLUME`")
     ] = ()
     optional_services: Annotated[
-        tuple[ServiceName, ...], Field(description="what the site works without, as `NAMESPACE/NAME`")
+        tuple[ServiceName, ...],
+        Field(description="Services or workloads that the site does not need, as `NAMESPACE/NAME`"),
     ] = ()
     watch: Annotated[
         tuple[Url, ...], Field(max_length=20, description="other applications, whose outages drills also measure")
     ] = ()
-    hypervisor: Annotated[SiteHypervisor | None, Field(description="for power cuts")] = None
-    ssh: Annotated[Ssh | None, Field(description="for cutting machines off the network")] = None
+    hypervisor: Annotated[SiteHypervisor | None, Field(description="Proxmox VE, for power cuts")] = None
+    ssh: Annotated[Ssh | None, Field(description="SSH login, for cutting machines off the network")] = None
     chaos: Annotated[SiteChaos, Field(description="limits of drills")] = SiteChaos()
     load: Annotated[Load, Field(description="traffic and objective of load tests")] = Load()
     nightly: Annotated[Nightly, Field(description="nightly tests and their messages")] = Nightly()

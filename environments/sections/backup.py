@@ -26,7 +26,7 @@ Keep = Annotated[
     dict[Period, Annotated[int, Field(ge=1)]],
     Field(
         min_length=1,
-        description="how many backups are kept: the last one of so many days, weeks and so on",
+        description="how many backups are kept: `daily = 7` keeps the last backup of each of seven days",
         examples=[{"daily": 30}],
     ),
 ]
@@ -100,7 +100,7 @@ class MachineBackups(Section):
         str,
         Field(
             pattern=rf"^({WEEKDAY}((,|\.\.){WEEKDAY})* )?([01]?\d|2[0-3]):[0-5]\d$",
-            description="time of the backups on the host's clock, after the days of the week if not every day",
+            description="time of the backups on the host's clock; to limit the days, put them before the time",
             examples=["mon..fri 22:00"],
         ),
     ] = "02:30"

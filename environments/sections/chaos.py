@@ -14,11 +14,14 @@ class Chaos(Section):
     machines_down_max: Annotated[
         int, Field(ge=0, description="how many machines a drill may take down at the same time")
     ] = 1
-    stop_after_s: Annotated[float, Field(gt=0, description="a drill stops when the site is down for longer")] = 60
+    stop_after_s: Annotated[
+        float, Field(gt=0, description="a drill stops and heals its faults when the site has been down for this long")
+    ] = 60
     shared_hosts: Annotated[
         tuple[str, ...],
         Field(
-            description="hosts that drills may switch off or empty although they have guests of others, or run haproof",
+            description="hosts that drills may switch off or empty, even though these hosts run other guests or "
+            "haproof itself",
             examples=[["pve3"]],
         ),
     ] = ()

@@ -16,7 +16,9 @@ class Cni(Section):
     """The Pod network plugin."""
 
     name: Annotated[Literal["flannel"], Field(description="name of the plugin")]
-    version: Annotated[str, Field(description="version of the plugin; `manifest` decides which one is installed")]
+    version: Annotated[
+        str, Field(description="version of the plugin; only `manifest` decides which version is installed")
+    ]
     manifest: Annotated[Manifest, Field(description="manifest of that version")]
 
 
@@ -24,7 +26,7 @@ class Containerd(Section):
     """The container runtime as the package `containerd.io`, in place of Debian's own."""
 
     version: Annotated[
-        str, Field(pattern=r"^2\.\d+$", description="minor version; apt installs no other one", examples=["2.3"])
+        str, Field(pattern=r"^2\.\d+$", description="minor version; apt is held to this version", examples=["2.3"])
     ]
     packages: Annotated[AptSource, Field(description="apt repository of `containerd.io`")]
 
@@ -36,8 +38,8 @@ class Kubernetes(Section):
     control_plane_endpoint: Annotated[
         NameOrAddress,
         Field(
-            description="where all nodes reach the Kubernetes API: the name of a control-plane node, or a free address "
-            "that one of the control-plane nodes has at a time"
+            description="where all nodes reach the Kubernetes API: the name of a control-plane node, or an unused "
+            "address, which then moves between the control-plane nodes"
         ),
     ]
     pod_subnet: Annotated[IPv4Network, Field(description="addresses of Pods")]
@@ -47,7 +49,8 @@ class Kubernetes(Section):
     image_tags: Annotated[
         dict[Literal["etcd", "dns"], Annotated[str, Field(pattern=r"^\w[\w.-]*$")]],
         Field(
-            description="tags of the images of etcd and CoreDNS in a new cluster; kubeadm's own if those are newer",
+            description="image tags of etcd and CoreDNS for a new cluster; if kubeadm's default tags are newer, the "
+            "build uses the defaults",
             examples=[{"etcd": "3.6.17-0"}],
         ),
     ] = {}
@@ -68,7 +71,7 @@ class Kubernetes(Section):
     sysctls: Annotated[
         dict[Annotated[str, Field(pattern=r"^[a-z]+(\.[a-z0-9_-]+)+$")], int],
         Field(
-            description="more kernel settings of all nodes; after a setting is removed here, it stays on the nodes",
+            description="more kernel settings for all nodes; removing a setting here does not remove it from the nodes",
             examples=[{"net.netfilter.nf_conntrack_tcp_timeout_syn_sent": 3}],
         ),
     ] = {}
@@ -121,7 +124,7 @@ Range = Annotated[AddressRange, BeforeValidator(_split_range)]
 class MetalLb(Section):
     """MetalLB and its address pool."""
 
-    version: Annotated[str, Field(description="version of MetalLB; `manifest` decides which one is installed")]
+    version: Annotated[str, Field(description="version of MetalLB; only `manifest` decides which version is installed")]
     manifest: Annotated[Manifest, Field(description="manifest of that version")]
     pool: Annotated[Name, Field(description="name of the IPAddressPool")]
     range: Annotated[Range, Field(description="addresses that MetalLB can assign, `FIRST-LAST`")]

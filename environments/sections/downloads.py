@@ -11,7 +11,7 @@ Sha256 = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 
 
 class AptSource(Section):
-    """An apt repository and its signing key; a flat repository if it has no `suite` and `components`."""
+    """An apt repository and its signing key. For a flat repository, leave out `suite` and `components`."""
 
     url: Annotated[Url, Field(description="address of the repository")]
     key_url: Annotated[Url, Field(description="address of the repository's signing key")]
@@ -19,7 +19,8 @@ class AptSource(Section):
         str | None,
         Field(
             pattern=r"^([0-9a-f]{64}|file:/.+)$",
-            description="SHA-256 of the key, or file:PATH of a list of them; if absent, the first build pins the key",
+            description="SHA-256 of the key, or `file:PATH` for a list of accepted digests; if absent, the first "
+            "build pins the key",
         ),
     ] = None
     suite: Annotated[str, Field(description="suite; `/` for a flat repository")] = "/"
@@ -45,7 +46,7 @@ class AptSource(Section):
 
 
 class Manifest(Section):
-    """A Kubernetes manifest; the build rejects one with another digest."""
+    """A Kubernetes manifest. The build rejects a download whose digest differs."""
 
     url: Annotated[Url, Field(description="address of the manifest")]
     sha256: Annotated[Sha256, Field(description="SHA-256 of the manifest")]

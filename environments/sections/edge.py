@@ -17,7 +17,7 @@ NO_EDGE = "the environment has no [edge], so the site has no public host"
 class Google(Section):
     """Google as a second login method: an OAuth client from the Google Cloud console.
 
-    Cloudflare's API returns no secrets, so a build does not notice a new secret alone: create a new client with it.
+    Cloudflare's API returns no secrets, so a build cannot notice a changed secret. To change it, use a new client.
     """
 
     client_id: Annotated[
@@ -32,10 +32,13 @@ class OtpInbox(Section):
     """A test inbox: `GET URL/ADDRESS` with the bearer token returns the e-mails to that address."""
 
     url: Annotated[Url, Field(description="address of the test inbox")]
-    token: Annotated[SecretRef, Field(description="bearer token for it")]
+    token: Annotated[SecretRef, Field(description="bearer token for the inbox")]
     ages: Annotated[
         bool,
-        Field(description="whether `POST URL/ADDRESS` with `older_s` makes its PINs older; an emulated service only"),
+        Field(
+            description="whether `POST URL/ADDRESS` with `older_s` makes the PINs in the inbox older; only an "
+            "emulation can do that"
+        ),
     ] = False
 
 
@@ -43,10 +46,10 @@ class Imap(Section):
     """A mailbox that receives the PINs. haproof reads it over TLS, and changes nothing in it."""
 
     host: Annotated[Host, Field(description="IMAP server", examples=["imap.example.org"])]
-    port: Annotated[Port, Field(description="its port for IMAP over TLS; STARTTLS is not used", examples=[993])] = 993
+    port: Annotated[Port, Field(description="port for IMAP over TLS; STARTTLS is not used", examples=[993])] = 993
     user: Annotated[str, Field(min_length=1, description="login name", examples=["editor@example.org"])]
     password: Annotated[
-        SecretRef, Field(description="its password, or an app password", examples=["env:HAPROOF_IMAP_PASSWORD"])
+        SecretRef, Field(description="password of `user`, or an app password", examples=["env:HAPROOF_IMAP_PASSWORD"])
     ]
     ca: Annotated[
         str | None,
@@ -62,7 +65,7 @@ class OutsideHost(Section):
     """An SSH server of yours outside the target's networks; it must allow TCP forwarding. No command runs on it."""
 
     host: Annotated[Host, Field(description="name or address of the server", examples=["vps.example.org"])]
-    port: Annotated[Port, Field(description="its SSH port", examples=[22])] = 22
+    port: Annotated[Port, Field(description="SSH port of the server", examples=[22])] = 22
     user: Annotated[str, Field(pattern=r"^\w[\w.@-]*$", description="login name", examples=["debian"])]
     private_key: Annotated[
         SecretRef, Field(description="private key, always as `file:PATH`", examples=["file:~/.ssh/id_ed25519"])
@@ -97,21 +100,27 @@ class Edge(Section):
         None
     )
     ca: Annotated[str | None, Field(description="CA file for the API and the public host")] = None
-    resolve: Annotated[IPv4Address | None, Field(description="address of the public hosts, as in curl's --resolve")] = (
-        None
-    )
+    resolve: Annotated[
+        IPv4Address | None,
+        Field(
+            description="address that haproof uses for the public host names instead of DNS, as with curl's --resolve"
+        ),
+    ] = None
     proxy: Annotated[
         Url | None,
         Field(description="HTTP proxy outside the target's networks, through which tests reach the public host"),
     ] = None
     outside: Annotated[
         OutsideHost | None,
-        Field(description="where tests look for a way round the tunnel from; from `proxy` if absent"),
+        Field(
+            description="server from which tests try to reach the site without the tunnel; if absent, they use `proxy`"
+        ),
     ] = None
     router_addresses: Annotated[
         tuple[IPv4Address, ...],
         Field(
-            description="public addresses of the router before the machines; no service may respond there",
+            description="public addresses of the router in front of the machines; tests check that no service "
+            "responds at these addresses",
             examples=[["203.0.113.7"]],
         ),
     ] = ()
@@ -120,7 +129,8 @@ class Edge(Section):
         Field(
             gt=0,
             allow_inf_nan=False,
-            description="how long Cloudflare may still send requests to a lost tunnel machine; it documents no limit",
+            description="how long drills allow Cloudflare to send requests to a lost tunnel machine; Cloudflare "
+            "documents no limit",
             examples=[30],
         ),
     ] = 14
@@ -143,7 +153,8 @@ class Edge(Section):
     ] = False
     google: Annotated[Google | None, Field(description="login with Google; only logins by PIN if absent")] = None
     imap: Annotated[
-        Imap | None, Field(description="mailbox of the first of `admin_emails`, from which tests read PINs")
+        Imap | None,
+        Field(description="mailbox of the first address in `admin_emails`; tests read the login PINs from it"),
     ] = None
     typed_pins: Annotated[
         bool, Field(description="whether a person types the PINs at the terminal, if `imap` is absent", examples=[True])

@@ -20,7 +20,12 @@ class Template(Section):
     vmid: Annotated[int, Field(ge=100, le=999_999_999, description="VM id of the template")]
     name: Annotated[Name, Field(description="name of the template")]
     debian: Annotated[
-        int, Field(ge=12, description="release of Debian in the image; a test compares nodes with it", examples=[13])
+        int,
+        Field(
+            ge=12,
+            description="release of Debian in the image; a test checks that the nodes run this release",
+            examples=[13],
+        ),
     ] = 12
     image_url: Annotated[Url, Field(description="cloud image of Debian that the template is made from")]
     image_checksum: Annotated[
@@ -49,7 +54,7 @@ class Bmc(Section):
     url: Annotated[
         Url,
         Field(
-            description="address of the controller; with the path of a system, if it has several",
+            description="address of the controller; if it manages several systems, add the path of this host's system",
             examples=["https://192.0.2.21"],
         ),
     ]
@@ -57,13 +62,16 @@ class Bmc(Section):
     password: Annotated[SecretRef, Field(description="password of that user", examples=["env:BMC_PASSWORD"])]
     ca: Annotated[
         str | None,
-        Field(description="file with its certificate or with its CA; the system's CAs if absent", examples=["bmc.pem"]),
+        Field(
+            description="file with the controller's certificate or CA; the system's CAs if absent", examples=["bmc.pem"]
+        ),
     ] = None
     fingerprint: Annotated[
         str | None,
         Field(
             pattern=r"^([0-9a-fA-F]{2}:?){31}[0-9a-fA-F]{2}$",
-            description="SHA-256 of the only certificate that is accepted, whatever its name; it overrides `ca`",
+            description="SHA-256 of the controller's certificate. haproof then accepts only that certificate, and "
+            "ignores its name and `ca`",
             examples=["0123456789abcdef" * 4],
         ),
     ] = None
@@ -80,7 +88,9 @@ class ClusterHost(Section):
     """One host of a Proxmox VE cluster."""
 
     api_url: Annotated[ApiUrl, Field(description="address of the API on this host", examples=["https://192.0.2.11"])]
-    bmc: Annotated[Bmc | None, Field(description="if absent, only a person can cut the host's power")] = None
+    bmc: Annotated[
+        Bmc | None, Field(description="management controller; if absent, only a person can cut the host's power")
+    ] = None
 
 
 class Hypervisor(Section):
@@ -91,12 +101,15 @@ class Hypervisor(Section):
         str,
         Field(
             min_length=1,
-            description="name of the Proxmox VE node that has the template; without `hosts`, it runs all machines",
+            description="name of the Proxmox VE node that has the template; without `hosts`, this node runs all "
+            "machines",
         ),
     ]
     hosts: Annotated[
         dict[str, ClusterHost],
-        Field(description="hosts of one cluster that run the machines, by node name; `node` is one of them (hosts.md)"),
+        Field(
+            description="hosts of one cluster that run the machines, by node name; they must include `node` (hosts.md)"
+        ),
     ] = {}
     token_id: Annotated[
         str, Field(pattern=r"^[^@!\s]+@[^@!\s]+![^@!\s]+$", description="name of the API token, `USER@REALM!NAME`")

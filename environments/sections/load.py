@@ -47,21 +47,26 @@ class Load(Section):
     peak_rate: Annotated[
         float | None,
         Field(
-            gt=0, description="visitors per second at your busiest time; `load capacity` says if they fit", examples=[6]
+            gt=0,
+            description="visitors per second at your busiest time; `load capacity` says whether the site can serve "
+            "them",
+            examples=[6],
         ),
     ] = None
     rate_max: Annotated[
         float | None,
         Field(
             ge=1,
-            description="visitors per second that no load test exceeds; existing sites need it above 10",
+            description="visitors per second that no load test exceeds; required for tests with more than 10 on an "
+            "existing site",
             examples=[50],
         ),
     ] = None
     contact: Annotated[
         Contact,
         Field(
-            description="e-mail address or URL in the User-Agent of load tests; else any wordpress.admin_email",
+            description="e-mail address or URL in the User-Agent of load tests; if absent, a built site uses "
+            "`wordpress.admin_email`",
             examples=["you@example.org"],
         ),
     ] = ""

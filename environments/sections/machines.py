@@ -37,14 +37,15 @@ class Network(Section):
     nameservers: Annotated[
         tuple[IPv4Address, ...],
         Field(
-            description="DNS servers of machines whose lowest address is in this network; the hypervisor's if empty",
+            description="DNS servers of machines whose lowest address is in this network; if empty, they use the "
+            "hypervisor's DNS servers",
             examples=[["172.31.0.1"]],
         ),
     ] = ()
 
 
 class Machine(Section):
-    """One virtual machine; `addresses` maps network names to addresses; the lowest address is net0's."""
+    """One virtual machine."""
 
     name: Annotated[Name, Field(description="host name, and name of the VM")]
     vmid: Annotated[int, Field(ge=100, le=999_999_999, description="VM id")]
@@ -58,7 +59,7 @@ class Machine(Section):
         Field(
             ge=1,
             le=10_000,
-            description="share of CPU time on a busy host, relative to other machines; Proxmox VE's 100 if absent",
+            description="share of CPU time on a busy host, relative to other machines; if absent, Proxmox VE uses 100",
         ),
     ] = None
     memory_mib: Annotated[int, Field(ge=256, description="memory")] = 4096
@@ -66,7 +67,7 @@ class Machine(Section):
     disks_gib: Annotated[
         dict[DiskDirectory, Annotated[int, Field(ge=1)]],
         Field(
-            description="sizes of more disks, by the directory that each one is mounted at; they can only grow",
+            description="sizes of additional disks, by mount point; a disk can only grow",
             examples=[{"/var/log": 2}],
         ),
     ] = {}

@@ -14,7 +14,7 @@ ExtraDrill = Literal["hypervisor-partition", "sql-one-way-partition", "worker-pa
 
 
 class Nightly(Section):
-    """What `haproof night` does, and whom it tells. Times are those of the computer that runs it."""
+    """What `haproof night` does, and whom it tells. Times are in the runner's time zone."""
 
     at: Annotated[str, Field(pattern=rf"^{hours.TIME}$", description="start of nightly runs", examples=["04:15"])] = (
         "03:00"
@@ -23,14 +23,16 @@ class Nightly(Section):
         str | None,
         Field(
             pattern=hours.PATTERN,
-            description="when nightly runs may drill, after the days if not every day; no drills if absent",
+            description="hours in which nightly runs may run drills; to limit the days, put them before the hours. "
+            "If absent, nightly runs have no drills",
             examples=["sat,sun 02:00-05:00"],
         ),
     ] = None
     extra_drills: Annotated[
         tuple[ExtraDrill, ...],
         Field(
-            description="drills of links that half work, which nightly runs of a built site otherwise leave out",
+            description="drills of partial network failures to include; by default, nightly runs of a built site "
+            "leave them out",
             examples=[["worker-packet-loss"]],
         ),
     ] = ()

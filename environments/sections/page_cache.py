@@ -31,14 +31,18 @@ class PageCache(Section):
     origin: Annotated[
         IPv4Address,
         Field(
-            description="address from `metallb.range` that MetalLB announces in place of `wordpress.vip`, which one of "
-            "the tunnel machines then has",
+            description="address from `metallb.range` at which WordPress responds uncached. MetalLB announces this "
+            "address, and a tunnel machine takes over `wordpress.vip`",
             examples=["172.31.0.110"],
         ),
     ]
     memory_mib: Annotated[
         int,
-        Field(ge=16, description="memory for pages in each cache; at most half of its machine's", examples=[512]),
+        Field(
+            ge=16,
+            description="memory for pages in each cache; at most half of the tunnel machine's memory",
+            examples=[512],
+        ),
     ] = 256
     ignored_cookies: Annotated[
         _Names,
@@ -58,7 +62,10 @@ class PageCache(Section):
     ] = ()
     page_query_keys: Annotated[
         _Names,
-        Field(description="query keys that select a public page, which is cached for each value", examples=[["lang"]]),
+        Field(
+            description="query keys that select a public page; the cache keeps a copy for each value",
+            examples=[["lang"]],
+        ),
     ] = ()
     private_query_keys: Annotated[
         _Names, Field(description="query keys whose requests never get a cached page", examples=[["voucher"]])

@@ -24,16 +24,22 @@ class Ndb(Section):
     sql_address: Annotated[
         IPv4Address | None,
         Field(
-            description="free address at which the site reaches the database; one of the SQL nodes has it at a time. "
-            "Needed for more than one SQL node",
+            description="unused address at which the site reaches the database, and which moves between the SQL "
+            "nodes. Required with more than one SQL node",
             examples=["172.31.0.119"],
         ),
     ] = None
     default_storage_engine: Annotated[
-        Literal["ndbcluster", "InnoDB"], Field(description="engine of tables that name none, such as WordPress's")
+        Literal["ndbcluster", "InnoDB"],
+        Field(description="engine for tables that specify no engine, such as WordPress's tables"),
     ]
     replicas: Annotated[
-        int, Field(ge=1, le=4, description="copies of all data; the number of data nodes must be a multiple of it")
+        int,
+        Field(
+            ge=1,
+            le=4,
+            description="number of copies of the data; the number of data nodes must be a multiple of this number",
+        ),
     ]
     data_memory_mib: Annotated[int, Field(ge=64, description="memory for data on each data node (`DataMemory`)")]
     heartbeat_interval_ms: Annotated[
@@ -82,7 +88,9 @@ class Ndb(Section):
 class Nfs(Section):
     """The site's files: an export of the file server, or with `server` a folder on a NAS."""
 
-    export: Annotated[str, Field(pattern=r"^(/[\w.-]+)+$", description="their directory on the file server")]
+    export: Annotated[
+        str, Field(pattern=r"^(/[\w.-]+)+$", description="directory of the site's files on the file server")
+    ]
     server: Annotated[
         IPv4Address | None,
         Field(
@@ -95,15 +103,16 @@ class Nfs(Section):
         str | None,
         Field(
             pattern=r"^(/|(/[\w@+-][\w.@+-]*)+)$",
-            description="export of that server, in which haproof creates a folder of its own",
+            description="export on `server`, in which haproof creates its own folder",
             examples=["/mnt/tank/web"],
         ),
     ] = None
-    version: Annotated[Literal["3", "4.1"], Field(description="version of NFS for that server", examples=["4.1"])] = "3"
+    version: Annotated[Literal["3", "4.1"], Field(description="version of NFS for `server`", examples=["4.1"])] = "3"
     clients: Annotated[
         tuple[IPv4Network, ...],
         Field(
-            description="more clients besides the Kubernetes nodes; on a NAS, those that its export may have",
+            description="clients that may mount the files, besides the Kubernetes nodes; with a NAS, the other "
+            "clients that its export may allow",
             examples=[["172.31.0.9/32"]],
         ),
     ] = ()

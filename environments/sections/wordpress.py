@@ -21,14 +21,17 @@ class WordPress(Section):
     database_user: Annotated[str, Field(description="MySQL user of the site")]
     database_clients: Annotated[
         str,
-        Field(description="hosts from which that user can log in, as MySQL writes them: `172.31.0.%`, or a network"),
+        Field(
+            description="hosts from which `database_user` can log in, in MySQL's notation: `172.31.0.%`, or a network"
+        ),
     ]
     database_password: Annotated[SecretRef, Field(description="password of that user")]
     vip: Annotated[IPv4Address, Field(description="virtual IP address of the site (VIP), from `metallb.range`")]
     vip_clients: Annotated[
         tuple[IPv4Network, ...],
         Field(
-            description="networks that can reach the VIP, and so wp-admin without Access; all if empty",
+            description="networks that can reach the VIP, where Cloudflare Access does not protect wp-admin; if "
+            "empty, all networks can",
             examples=[["172.31.0.0/24"]],
         ),
     ] = ()
@@ -78,14 +81,16 @@ class WordPress(Section):
 class Mail(Section):
     """The SMTP server through which the site sends e-mail."""
 
-    host: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9.-]*$", description="its name or IPv4 address")]
-    port: Annotated[Port, Field(description="its port; usually 465 with `tls`", examples=[465])] = 587
+    host: Annotated[
+        str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9.-]*$", description="name or IPv4 address of the server")
+    ]
+    port: Annotated[Port, Field(description="port of the server; usually 465 with `tls`", examples=[465])] = 587
     security: Annotated[
         Literal["starttls", "tls", "none"],
         Field(description="how the connection is encrypted; the certificate is always verified", examples=["tls"]),
     ] = "starttls"
     user: Annotated[str | None, Field(min_length=1, description="login name; no login if absent")] = None
-    password: Annotated[SecretRef | None, Field(description="its password, or an app password")] = None
+    password: Annotated[SecretRef | None, Field(description="password of `user`, or an app password")] = None
     sender: Annotated[Email, Field(description="address that e-mails come from; the server must permit it")]
     ca: Annotated[str | None, Field(description="CA file for the server's certificate; the image's CAs if absent")] = (
         None
