@@ -30,13 +30,13 @@ class Rule(StrEnum):
 
     NO_PART = (
         "no part",
-        "A machine without any part that the site may need is lost unnoticed.",
+        "Visitors do not notice the loss of a machine that runs nothing which the site may need.",
         DRILL,
         "the long test `predictions`",
     )
     ENDPOINTS = (
         "stale endpoints",
-        "A Service sends requests to the Pods of a lost node until that is NotReady.",
+        "A Service sends requests to the Pods of a lost node until the node is NotReady.",
         DRILL,
         "the long test `predictions`",
     )
@@ -48,14 +48,14 @@ class Rule(StrEnum):
     )
     LOCAL_DISK = (
         "local disk",
-        "A Pod with a volume on its node's disk waits for that node.",
+        "A Pod with a volume on its node's disk stays down until that node is back.",
         DRILL,
         "the long test `home`",
     )
     ATTACHED = (
         "attached volume",
-        "An attached ReadWriteOnce volume stays with a lost node. The forced detach after six minutes does not begin "
-        "while the old Pod is `Terminating`.",
+        "A ReadWriteOnce volume stays attached to a lost node. Kubernetes detaches the volume by force six minutes "
+        "after the old Pod is gone, so never while that Pod is `Terminating`.",
         DRILL,
         "the long test `volumes`, with a stub CSI driver",
     )
@@ -67,7 +67,7 @@ class Rule(StrEnum):
     )
     ONE_ADDRESS = (
         "one address",
-        "What is reached at a machine's own address is down with that machine.",
+        "A service that clients reach at a machine's own address is down while that machine is down.",
         DRILL,
         "the long test `predictions`",
     )
@@ -86,13 +86,13 @@ class Rule(StrEnum):
     )
     BOUND = (
         "bound to node",
-        "A Pod stays if it is bound to its node, tolerates its loss forever, or is accepted by no other node.",
+        "A Pod does not move if it is bound to its node, tolerates the node's loss forever, or fits no other node.",
         DRILL,
         SCHEDULER_TEST,
     )
     NO_ROOM = (
         "no room",
-        "New Pods compete for resources, host ports and domains. A Pod that fits nowhere stays Pending.",
+        "New Pods compete for resources, host ports and topology domains. A Pod that fits nowhere stays Pending.",
         DRILL,
         SCHEDULER_TEST,
     )
@@ -104,31 +104,33 @@ class Rule(StrEnum):
     )
     ADMISSION = (
         "admission",
-        "A new Pod has to pass today's quotas, limit ranges and Pod security. Its classes and its account must exist.",
+        "A new Pod has to pass the current quotas, limit ranges and Pod Security level. Its PriorityClass, "
+        "RuntimeClass and ServiceAccount must exist.",
         DRILL,
         SCHEDULER_TEST,
     )
     UNREADY = (
         "unready endpoints",
-        "A Service with `publishNotReadyAddresses` sends requests to the Pods of a lost node until that is back.",
+        "A Service with `publishNotReadyAddresses` sends requests to the Pods of a lost node until the node is back.",
         DRILL,
         SCHEDULER_TEST,
     )
     REGISTRY = (
         "registry",
-        "A new Pod does not start while the registry of its image is down, unless its node may use a copy.",
+        "A new Pod does not start while the registry of its image is down, unless it may use its node's cached image.",
         DOCUMENTS,
         "Kubernetes: Images",
     )
     MANY_NODES = (
         "many nodes",
-        "In a zone of up to 50 nodes, no Pod is evicted while at least 3 and 55 % of them are down, but not all.",
+        "Kubernetes stops evictions in a zone of up to 50 nodes if at least 3 nodes and at least 55 % of the nodes are "
+        "down. Evictions go on if the whole zone is down.",
         DOCUMENTS,
         "Kubernetes: Nodes, rate limits on eviction",
     )
     WEBHOOK = (
         "admission webhook",
-        "No Pod is created while a webhook with `failurePolicy: Fail` is down, not even that webhook's own.",
+        "No Pod is created while a webhook with `failurePolicy: Fail` is down, not even the webhook's own Pod.",
         DOCUMENTS,
         "kyverno/kyverno#4686",
     )
@@ -146,49 +148,49 @@ class Rule(StrEnum):
     )
     ELECTION = (
         "leader election",
-        "A new leader of the controllers starts the grace period again.",
+        "A newly elected controller manager restarts the grace period of each node.",
         DOCUMENTS,
         "the source of the node lifecycle controller",
     )
     DNS = (
         "DNS",
-        "A request fails if the name of something that it needs is not resolved.",
+        "A request fails if the site cannot resolve the name of a service that it needs.",
         DOCUMENTS,
         "k3s-io/k3s#3092",
     )
     LEASE = (
         "address lease",
-        "Cilium and kube-vip move an address when its lease expires, and give it up without the API.",
+        "Cilium and kube-vip move an address when its lease expires. Without the API, they give the address up.",
         DOCUMENTS,
         "cilium/cilium#40735; kube-vip's leader election",
     )
     TUNNEL = (
         "tunnel",
-        "The provider uses the other connections of a tunnel after seconds.",
+        "The tunnel's provider switches to the remaining connections within seconds.",
         DOCUMENTS,
         "the lab's emulation",
     )
     LONGHORN_POLICY = (
         "Longhorn policy",
-        "With its deletion policy, Longhorn deletes an evicted Pod, and needs one or two minutes to move its volume.",
+        "If its Pod deletion policy is set, Longhorn deletes an evicted Pod, and moves the volume in 1 to 2 minutes.",
         DOCUMENTS,
         "longhorn/longhorn#2178, #2947",
     )
     SHARE_MANAGER = (
         "share-manager",
-        "Longhorn replaces the NFS server of a shared volume itself. Clients then wait for its grace period.",
+        "Longhorn replaces the NFS server of a shared volume itself. Clients then wait for the NFS grace period.",
         DOCUMENTS,
         "Longhorn's design of `rwx-volume-fast-failover`",
     )
     PIRAEUS = (
         "Piraeus",
-        "Its HA controller evicts a Pod about 10 s after DRBD has lost its node.",
+        "The HA controller of Piraeus evicts a Pod about 10 s after DRBD has lost the Pod's node.",
         DOCUMENTS,
         "the README of piraeus-ha-controller",
     )
     CNPG = (
         "CloudNativePG",
-        "Its operator promotes a standby when the primary's node is NotReady.",
+        "The operator promotes a standby when the primary's node is NotReady.",
         DOCUMENTS,
         "cloudnative-pg/cloudnative-pg#6154",
     )
@@ -200,7 +202,7 @@ class Rule(StrEnum):
     )
     NO_TIME = (
         "failover unknown",
-        "All requests need one primary, Pod or address. Whether and when its controller moves that is unknown.",
+        "All requests depend on one primary, Pod or address. haproof cannot tell whether or when that part fails over.",
         DOCUMENTS,
         "mariadb-operator/mariadb-operator#1409; kube-vip/kube-vip#997",
     )
