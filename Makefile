@@ -48,7 +48,7 @@ test: setup check ## unit tests, then the lab built from nothing, every feature 
 	$(ONLY_LOOPBACK) $(RUN)/pytest tests/plugins/test_{tables,transactions,searches}_on_ndb.py
 	$(RUN)/pytest tests/sabotage -m sabotage --chaos lab --mutations 10 --seed $(SEED)
 
-long: setup ## a suite of long tests, or a part of one: SUITE=NAME; else their list, and what is due
+long: setup ## long tests: SUITE=day, SUITE=release or the name of one; else their list, and what is due
 	@$(RUN_LONG) $(SUITE)
 
 # Short for `make long SUITE=NAME`. The steps are in tests/suites/table.py.

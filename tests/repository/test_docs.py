@@ -30,7 +30,15 @@ PAGES = sorted(page for page in ROOT.rglob("*.md") if not {".venv", "out"} & set
 COMMAND = re.compile(
     r"(?:^|[\s/])(?:python -m (?P<module>[a-z][\w.]*)|(?P<tool>pytest|make|^haproof(?= )))(?P<rest>(?: .*)?)$"
 )
-FOR_DEVELOPERS = ("architecture", "contributing", "design-notes", "drift-detection", "measurements", "sabotage")
+FOR_DEVELOPERS = (
+    "architecture",
+    "contributing",
+    "design-notes",
+    "drift-detection",
+    "long-tests",
+    "measurements",
+    "sabotage",
+)
 MODULES = ("chaos", "load", "certificate", "lab")
 
 

@@ -4,9 +4,10 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from datetime import timedelta
-from fnmatch import filter as match
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from typer.testing import CliRunner
@@ -15,15 +16,19 @@ from certificate.output.attestation import default_key, ensure_own_key, sign
 from certificate.record import Record
 from certificate.verdict import Outcome
 from certificate.versions import read_software_version
-from common.verdict import Gap
+from common.verdict import Gap, Verdict
+from results.drill_verdict import DrillVerdict
 from tests.sabotage.test_unfinished_run import commit
 from tests.suites import __main__ as command
-from tests.suites.due import SUBJECTS, list_due
-from tests.suites.pages import GENERATED, OUTDATED, PAGE, README, render_pages
+from tests.suites import records
+from tests.suites.due import list_due
+from tests.suites.pages import GENERATED, LOG, OUTDATED, PAGE, README, render_pages
 from tests.suites.process import run_process
 from tests.suites.results import FILE, NoResult, Outage, add_result, read_certification, read_results
 from tests.suites.runner import Run
 from tests.suites.table import ALIASES, DELETE, PARTS, SUITES, Part, Step
+from tests.suites.tiers import draw_release, plan_tier
+from tests.suites.trace import Trace
 from tests.support.certified import write_run
 
 ROOT = Path(__file__).parents[2]
@@ -40,7 +45,9 @@ def checkout(tmp_path, monkeypatch):
     root = tmp_path / "checkout"
     (root / FILE).parent.mkdir(parents=True)
     (root / FILE).touch()
-    (root / README).write_text("<!-- generated results -->\n<!-- end of generated results -->\n")
+    for page in (README, PAGE, LOG):
+        (root / page).parent.mkdir(parents=True, exist_ok=True)
+        (root / page).write_text("<!-- generated results -->\n<!-- end of generated results -->\n")
     (root / ".gitignore").write_text("out\n")
     subprocess.run(["git", "init", "-q"], cwd=root, check=True)
     commit(root)
@@ -74,16 +81,14 @@ def write_certificate(root, **changes):
     return folder
 
 
-def test_suites_fit_two_hours_and_run_each_part_once():
-    assert max(sum(PARTS[name].minutes for name in names) for names in SUITES.values()) <= 120
-    names = [name for names in SUITES.values() for name in names]
-    assert sorted(names) == sorted(PARTS.keys() - {"sabotage", "faults", "quiet"})  # two suites share the tests of each
+def test_suites_name_parts():
+    assert {name for names in SUITES.values() for name in names} <= PARTS.keys()
     assert not SUITES.keys() & PARTS.keys()
 
 
 def test_table_has_the_targets_of_make_and_the_files_that_make_test_leaves_out():
     makefile = (ROOT / "Makefile").read_text()
-    assert set(re.search(r"^(drills .*): setup", makefile, re.MULTILINE)[1].split()) <= {*PARTS, *ALIASES}
+    assert set(re.search(r"^(drills .*): setup", makefile, re.MULTILINE)[1].split()) <= {*PARTS, *SUITES, *ALIASES}
     assert set(ALIASES.values()) <= {*PARTS, *SUITES}
     words = {word for part in PARTS.values() for step in part.steps for word in step.command.split()}
     assert [word for word in words if word.startswith("tests/") and not (ROOT / word).exists()] == []
@@ -101,9 +106,7 @@ def test_failed_run_continues_on_its_lab_and_counts_the_failure(checkout):
     assert list_verdicts(checkout) == [
         ("first", "passed", 0),
         ("second", "failed", 0),
-        ("suite", "failed", 0),
         ("second", "passed", 1),
-        ("suite", "passed", 1),
     ]
     assert run(checkout) == WHOLE
 
@@ -112,7 +115,7 @@ def test_interrupted_run_has_no_verdict_until_it_is_continued(checkout):
     with pytest.raises(KeyboardInterrupt):
         run(checkout, drill=KeyboardInterrupt)
     assert run(checkout) == ["drill"]
-    assert list_verdicts(checkout) == [(name, "passed", 0) for name in ("first", "second", "suite")]
+    assert list_verdicts(checkout) == [(name, "passed", 0) for name in ("first", "second")]
 
 
 def test_unfinished_part_begins_again_after_other_use_of_the_lab(checkout):
@@ -133,8 +136,8 @@ def test_other_variables_or_other_code_begin_a_new_run(checkout):
 def test_every_attempt_prepares_and_cleans_up(checkout):
     parts = [Part("home", 1, "", (Step("drill"),), before=(Step("empty"),), after=(Step("stop"),))]
     assert run(checkout, "home", parts, drill=1) == run(checkout, "home", parts) == ["empty", "drill", "stop"]
-    assert "| `home` | passed; failed attempts before: 1 |" in (checkout / PAGE).read_text()
-    assert "| `shop` | no whole run |" in (checkout / PAGE).read_text()
+    assert "| `home` | passed; failed attempts before: 1 |" in (checkout / LOG).read_text()
+    assert "| `shop` | no complete run |" in (checkout / LOG).read_text()
 
 
 def test_keep_leaves_the_lab_of_the_part_that_fails_or_is_last(checkout):
@@ -166,7 +169,9 @@ def test_ctrl_c_lets_the_step_finish(monkeypatch):
     assert codes == [0]
 
 
-@pytest.mark.parametrize(("name", "error"), [("nope", "no suite or part"), ("wordpress", "owner needs SITE=FOLDER")])
+@pytest.mark.parametrize(
+    ("name", "error"), [("nope", "no tier, suite or part"), ("wordpress", "owner needs SITE=FOLDER")]
+)
 def test_bad_input_is_refused_before_any_step(name, error, monkeypatch):
     monkeypatch.delattr(command, "Run")
     result = CliRunner().invoke(command.app, ["run", name])
@@ -185,20 +190,12 @@ def test_certification_writes_its_outages_and_the_latest_is_shown(checkout):
     add_result(checkout, result)
     add_result(checkout, result.model_copy(update={"ended": result.ended - timedelta(days=1), "outages": {}}))
     assert len(read_results(checkout)) == 3
-    for page, text in render_pages(checkout).items():
-        assert page.read_text() == text
-        assert "| `file-server-power`, 30 s | site down until it is back (43 s) |\n" in text
-    text = (checkout / PAGE).read_text()  # README has only a few rows
+    assert [page for page, text in render_pages(checkout).items() if page.read_text() != text] == []
+    assert "| the file server | site down until it is back (43 s) |\n" in (checkout / README).read_text()
+    text = (checkout / PAGE).read_text()
+    assert "| `file-server-power`, 30 s | site down until it is back (43 s) |\n" in text
     assert "| `other-master-power`, 30 s | nothing |\n" in text
-    assert "| `ha` | no whole run |" in text
-
-
-def test_only_a_suite_of_one_part_gets_the_result_of_a_part_that_ran_alone(checkout):
-    run(checkout, "edits", [Part("edits", 1, "", (Step("edit"),))], edit=1)
-    run(checkout, "ruler", [Part("ruler", 1, "", (Step("measure"),))])
-    page = render_pages(checkout)[checkout / PAGE]
-    assert "| `changes` | failed |" in page
-    assert "| `outages` | no whole run |" in page
+    assert "| `ha` | no complete run |" in text
 
 
 @pytest.mark.parametrize(
@@ -216,7 +213,7 @@ def test_cached_pages_have_a_table_with_only_the_designs_that_cache(checkout):
     assert "page cache" not in render_pages(checkout)[checkout / PAGE]
     outages = {"sql-power": Outage(visitors="site down 18 s", readers="nothing")}
     add_result(checkout, lab.model_copy(update={"name": "cached", "outages": outages}))
-    table = "page cache:\n\n| drill | `cached` |\n| --- | --- |\n| `sql-power`, 15 s | nothing |\n\n"
+    table = "page cache\n| drill | `cached` |\n| --- | --- |\n| `sql-power`, 15 s | nothing |\n\n"
     assert table in render_pages(checkout)[checkout / PAGE]
 
 
@@ -252,31 +249,70 @@ def test_pages_have_only_generated_results():
     assert re.findall(r"(?:down|errors|slow pages)(?:,| for)?\s+[\d.]+\s+s|\d+ requests? failed", prose) == []
 
 
-def write_file(root, name):
+def write_file(root, name, text):
     (root / name).parent.mkdir(parents=True, exist_ok=True)
-    (root / name).write_text(name)
+    (root / name).write_text(text)
 
 
-def test_part_is_due_and_marked_once_its_subject_or_its_test_has_changed(checkout):
-    for name in ("capacity", "ruler", "volumes", "certify-ha"):
-        run(checkout, name, [Part(name, 1, "", (Step("test"),))])
-    for name in ("docs/load.md", "certificate/example.html"):
-        write_file(checkout, name)
-    assert not {"capacity", "ruler", "volumes", "certify-ha"} & list_due(checkout).keys()
-    write_file(checkout, "load/run.py")
-    commit(checkout)
-    for name in ("load/plan.py", "tests/benchmarks/ruler.py"):
-        write_file(checkout, name)
-    due, rows = list_due(checkout), render_pages(checkout)[checkout / PAGE].splitlines()
-    assert [due.get(name) for name in ("capacity", "ruler", "volumes", "certify-ha", "shop")] == [
-        "load/run.py and 1 more",
-        "tests/benchmarks/ruler.py",
-        None,
-        "load/run.py and 1 more",
-        "it has never run",
-    ]
-    marked = {row.split("`")[1] for row in rows if row.startswith("|") and OUTDATED in row}
-    assert marked == {"capacity", "load", "ruler", "certify-ha", "ha"}
+MODULE = '''"""A module."""
+import os
+LIMIT = 1
+def work():
+    return 1  # one
+'''
+FILES = ("load/run.py", "load/plan.py", "load/other.py", "chaos/evaluation/rules.py", "lab/nfs/rpc.py")
+TRACE = Trace(executed=["chaos/evaluation/rules.py", "load/run.py"], imported=["load/plan.py"])
+
+
+def pass_parts(root, *names):
+    for name in FILES:
+        write_file(root, name, MODULE)
+    commit(root)
+    for name in names:
+        run(root, name, [Part(name, 1, "", (Step("test"),))])
+        TRACE.write(root, name)
+
+
+@pytest.mark.parametrize(
+    ("name", "change", "is_due"),
+    [
+        ("load/run.py", ("return 1", "return 2"), True),
+        ("load/run.py", ("LIMIT = 1", "LIMIT = 2"), True),
+        ("load/run.py", ("# one", "# two"), False),
+        ("load/run.py", ("A module", "The module"), False),
+        ("load/run.py", ("import os", "import sys"), False),
+        ("load/run.py", ("def work()", "def work("), True),
+        ("load/plan.py", ("return 1", "return 2"), False),
+        ("load/plan.py", ("LIMIT = 1", "LIMIT = 2"), True),
+        ("load/other.py", ("LIMIT = 1", "LIMIT = 2"), False),
+        ("lab/nfs/rpc.py", ("return 1", "return 2"), True),
+        ("load/templates/report.html", ("", ""), True),
+        ("nightly/templates/job.yml", ("", ""), False),
+        ("docs/load.md", ("", ""), False),
+        ("chaos/evaluation/rules.py", ("return 1", "return 2"), False),
+    ],
+)
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_part_is_due_and_marked_once_code_that_it_ran_has_changed(checkout, name, change, is_due, is_committed):
+    pass_parts(checkout, "capacity")
+    write_file(checkout, name, MODULE.replace(*change))
+    if is_committed:
+        commit(checkout)
+    assert list_due(checkout).get("capacity") == (f"{name} has changed" if is_due else None)
+    assert (OUTDATED in render_pages(checkout)[checkout / LOG]) == is_due
+
+
+def test_change_of_the_judge_makes_only_its_tests_due(checkout):
+    pass_parts(checkout, "drills", "records", "ruler", "certify-lab")
+    write_file(checkout, "chaos/evaluation/rules.py", "")
+    assert {"drills", "records", "ruler", "certify-lab"} - list_due(checkout).keys() == {"drills"}
+
+
+def test_part_without_a_trace_is_due_after_any_change(checkout):
+    run(checkout, "volumes", [Part("volumes", 1, "", (Step("test"),))])
+    assert "volumes" not in list_due(checkout)
+    write_file(checkout, "nightly/run.py", MODULE)
+    assert list_due(checkout)["volumes"] == "nightly/run.py has changed"
 
 
 def test_part_is_due_unless_its_last_run_passed_with_known_code(checkout):
@@ -294,14 +330,79 @@ def test_part_is_due_unless_its_last_run_passed_with_known_code(checkout):
         assert why in list_due(checkout)["volumes"]
 
 
-def test_subjects_name_parts_and_files_that_exist():
-    files = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
-    assert SUBJECTS.keys() <= PARTS.keys()
-    assert {pattern for patterns in SUBJECTS.values() for pattern in patterns if not match(files, pattern)} == set()
+def test_trace_has_what_child_processes_and_steps_of_pytest_have_run(checkout):
+    test = "tests/repository/test_suites.py"
+    child = "from common import grouping, version; import os; grouping.group_pairs([]); os.kill(os.getpid(), 9)"
+    steps = (
+        Step(f"python -c \"import subprocess, sys; subprocess.run([sys.executable, '-c', {child!r}])\""),
+        Step(f"pytest --noconftest -p no:cacheprovider -p no:bdd -q {test}::test_suites_name_parts"),
+    )
+
+    def execute(step, exports):
+        return 0 if step == DELETE else run_process(step, exports)
+
+    for part in (Part("ruler", 1, "", (Step("python -c pass"),)), Part("home", 1, "", steps, before=(DELETE,))):
+        assert Run(checkout, part.name, [part], {}, execute).run() == 0
+    assert Trace.read(checkout, "ruler") is None  # its lab was built without a trace
+    trace = Trace.read(checkout, "home")
+    assert {"common/grouping.py", test} <= set(trace.executed)
+    assert {"common/version.py", "tests/suites/records.py"} <= set(trace.imported)
 
 
-def test_list_ends_with_the_parts_that_are_due(monkeypatch):
-    monkeypatch.setattr(command, "list_due", lambda _: {"stampede": "a.py", "rebuild": "b.py"})
-    total, *rows = CliRunner().invoke(command.app, ["run"]).output.splitlines()[-3:]
-    assert total.endswith(f"2 parts, {PARTS['stampede'].minutes + PARTS['rebuild'].minutes} min")
-    assert [(row.split()[0], row.split()[-1]) for row in rows] == [("stampede", "a.py"), ("rebuild", "b.py")]
+NO_FOLDERS = {"SEED": "1", "SITE": "", "PLUGINS": ""}
+
+
+def test_release_fits_six_hours_and_each_seed_draws_its_own_parts():
+    draws = [draw_release(ROOT, NO_FOLDERS | {"SEED": str(seed)}) for seed in (1, 1, *range(2, 50))]
+    assert draws[0] == draws[1]
+    assert len({tuple(names) for names in draws}) > 20
+    for names in draws:
+        assert {"certify-lab", "certify-nas", "drills", "takeover"} < set(names)
+        assert sum(PARTS[name].minutes for name in names) <= 360
+        assert not any(PARTS[name].needs for name in names)
+
+
+def test_tiers_have_their_due_parts_and_those_that_failed(checkout):
+    def plan(tier):
+        return [part.name for part in plan_tier(checkout, tier, NO_FOLDERS)]
+
+    pass_parts(checkout, "certify-nas")
+    run(checkout, "edits", [Part("edits", 1, "", (Step("edit"),))], edit=1)
+    assert plan("day") == ["certify-lab", "edits"]
+    assert plan("release") == [name for name in draw_release(checkout, NO_FOLDERS) if name != "certify-nas"] + ["edits"]
+    assert all(part.begins_empty for part in plan_tier(checkout, "release", NO_FOLDERS))
+
+
+def test_tier_goes_on_after_a_failure_and_fails(monkeypatch):
+    names = []
+    monkeypatch.setattr(command, "plan_tier", lambda *_: [FIRST, SECOND])
+    monkeypatch.setattr(command, "Run", lambda _, name, *__: names.append(name) or Mock(run=lambda **_: 2 - len(names)))
+    assert CliRunner().invoke(command.app, ["run", "day"]).exit_code == 1
+    assert names == ["first", "second"]
+
+
+def test_kept_records_must_get_their_verdicts_again(tmp_path, capsys):
+    assert records.main(tmp_path) == 1
+    write_run(tmp_path)
+    assert records.main(tmp_path) == 0
+    file = next(tmp_path.rglob("verdict.json"))
+    DrillVerdict.read(file).model_copy(update={"verdict": Verdict.REFUTED}).write(file)
+    assert records.main(tmp_path) == 1
+    assert f"{file.parent}: was refuted, and is now proven" in capsys.readouterr().out
+
+
+def test_sample_has_the_same_cases_for_a_seed_in_their_order(tmp_path):
+    write_file(tmp_path, "conftest.py", "def pytest_addoption(parser): parser.addoption('--seed', type=int)")
+    tests = "import pytest\n@pytest.mark.parametrize('n', range(30))\ndef test_many(n): ...\ndef test_last(): ..."
+    write_file(tmp_path, "test_it.py", tests)
+
+    def collect(seed):
+        words = ["-p", "tests.support.sample", "--sample=3", f"--seed={seed}", "-q", "--collect-only", str(tmp_path)]
+        variables = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        output = subprocess.check_output([sys.executable, "-m", "pytest", *words], cwd=ROOT, env=variables, text=True)
+        assert "test_last" in output
+        return [int(number) for number in re.findall(r"test_many\[(\d+)", output)]
+
+    first = collect(1)
+    assert len(first) == 3
+    assert sorted(first) == collect(1) != collect(2)

@@ -19,8 +19,9 @@ from results.impact import VisitorLoss
 from results.names import RESULTS
 from tests.suites.table import DESIGNS
 
-FILE = "docs/reference/results.jsonl"  # in docs/, where a new line is no change of the code
-Kind = Literal["suite", "part", "certification"]
+FILE = "docs/development/results.jsonl"  # in docs/, where a new line is no change of the code
+PASSED, FAILED = "passed", "failed"
+Kind = Literal["part", "certification"]
 
 
 class NoResult(Exception):
@@ -54,11 +55,21 @@ class Result(BaseModel):
     failures: int = 0
     outages: Mapping[str, Outage] = {}
 
+    @property
+    def part(self) -> str:
+        """The part that gives such a result."""
+        return f"certify-{self.name}" if self.kind == "certification" else self.name
+
 
 def read_results(root: Path) -> list[Result]:
     """Return a checkout's results, the oldest first."""
     lines = (root / FILE).read_text().splitlines()
     return sorted(map(Result.model_validate_json, lines), key=lambda result: result.ended)
+
+
+def read_latest(root: Path, kind: Kind) -> dict[str, Result]:
+    """Return the latest result of each part or of each design."""
+    return {result.name: result for result in read_results(root) if result.kind == kind}
 
 
 def add_result(root: Path, result: Result) -> None:

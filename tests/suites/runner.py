@@ -1,4 +1,4 @@
-"""Runs a suite or a part, continues an unfinished run of the same code, and stores the results."""
+"""Runs a suite or a part, continues an unfinished run of the same code, and stores results and traces."""
 
 import os
 import time
@@ -14,8 +14,9 @@ from certificate.versions import read_software_version
 from lab.paths import Paths
 from tests.suites.pages import write_pages
 from tests.suites.process import run_process
-from tests.suites.results import Kind, NoResult, Result, add_result, describe_computer, read_certification
+from tests.suites.results import FAILED, PASSED, NoResult, Result, add_result, describe_computer, read_certification
 from tests.suites.table import DELETE, Part, Step
+from tests.suites.trace import TRACER, Trace
 from tests.support.unfinished_run import PassedTests, identify_code
 
 LAB_USER = "the run that used the lab last"
@@ -49,18 +50,25 @@ class Run:
         self._store = PassedTests(root, Paths.default().cache / "unfinished-suites.json")
         stored = self._store.results.get(self._key, {})
         self._progress = {part.name: Progress(**stored.get(part.name, {})) for part in parts}
+        self._is_suite, self._is_new = name not in self._progress, not stored
+        # A trace is complete only if it has the build of the lab.
+        self._is_traced = self._is_suite or parts[0].begins_empty
+        self._notes = Paths.default().cache / "traces" / name
 
     def run(self, *, restart: bool = False, keep: bool = False) -> int:
         """Return the exit code of the step that failed, or 0.
 
         With `restart`, the unfinished part begins again. With `keep`, the part that ends the run does not clean up.
         """
-        is_suite, code = self._name not in self._progress, 0
+        code = 0
+        if self._is_new:
+            self._notes.parent.mkdir(parents=True, exist_ok=True)
+            self._notes.write_text("")
         if restart or self._store.results.get(LAB_USER) != self._key:
             for progress in self._progress.values():
                 progress.steps = 0
             self._save()
-            if is_suite and (code := self._execute(DELETE, {})):
+            if self._is_suite and (code := self._execute(DELETE, {})):
                 return code
             self._store.add(LAB_USER, self._key)
         for part in self._parts:
@@ -68,8 +76,6 @@ class Run:
                 typer.echo(f"{part.name}: passed earlier in this run")
             elif code := self._run_part(part, keep=keep):
                 break
-        if is_suite:
-            self._report("suite", self._name, list(self._progress.values()))
         if not code:
             self._store.forget([self._key, LAB_USER])
         return code
@@ -84,7 +90,7 @@ class Run:
         code = code or cleanup_code
         progress.passed = not code
         progress.failures += bool(code)
-        self._report("part", part.name, [progress])
+        self._report(part, progress)
         self._save()
         return code
 
@@ -106,6 +112,8 @@ class Run:
     def _run_step(self, part: Part, step: Step) -> int:
         step = replace(step, command=step.command.format_map(self._variables))
         exports = {name: value.format_map(self._variables) for name, value in part.exports.items()}
+        if self._is_traced:
+            exports |= {"PYTHONPATH": str(TRACER), "HAPROOF_TRACE": str(self._notes)}
         latest = self._root / OUT / step.certifies / LATEST
         earlier_certificate, started_s = latest.resolve(), time.monotonic()
         typer.echo(f"{part.name}: {step.command}")
@@ -125,20 +133,21 @@ class Run:
     def _save(self) -> None:
         self._store.add(self._key, {name: asdict(progress) for name, progress in self._progress.items()})
 
-    def _report(self, kind: Kind, name: str, parts: Sequence[Progress]) -> None:
-        passed = all(part.passed for part in parts)
+    def _report(self, part: Part, progress: Progress) -> None:
         result = Result(
-            kind=kind,
-            name=name,
+            kind="part",
+            name=part.name,
             commit=self._software.commit,
             changed=self._software.changed or identify_code(self._root) != self._code,
             ended=datetime.now(UTC),
             computer=describe_computer(),
-            verdict="passed" if passed else "failed",
-            minutes=round(sum(part.duration_s for part in parts) / 60),
-            failures=sum(part.failures for part in parts) - (0 if passed else 1),
+            verdict=PASSED if progress.passed else FAILED,
+            minutes=round(progress.duration_s / 60),
+            failures=progress.failures - (not progress.passed),
         )
-        typer.echo(f"{name}: {result.verdict} after {result.minutes} min")
+        typer.echo(f"{part.name}: {result.verdict} after {result.minutes} min")
+        if progress.passed and self._is_traced and part.is_traced and not self._options:
+            Trace.read_notes(self._notes).write(self._root, part.name)
         self._add(result)
 
     def _add(self, result: Result) -> None:

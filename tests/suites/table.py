@@ -28,6 +28,12 @@ class Part:
     after: tuple[Step, ...] = ()
     exports: Mapping[str, str] = field(default_factory=dict)
     needs: str = ""  # a variable of make that must name a folder
+    tests_judge: bool = False  # a change of the evaluation alone makes it due
+    is_traced: bool = True  # False if it runs a copy of the code, so that every change makes it due
+
+    @property
+    def begins_empty(self) -> bool:
+        return (*self.before, *self.steps)[0] == DELETE
 
 
 def select_lab(name: str) -> dict[str, str]:
@@ -38,10 +44,11 @@ def select_lab(name: str) -> dict[str, str]:
 STOP, DELETE = Step("python -m lab down"), Step("python -m lab down --delete")
 # Only for tests that do not depend on each other: those that passed with the same code do not run again.
 CONTINUED = "python -m pytest -p tests.support.unfinished_run"
+SAMPLED = "python -m pytest -p tests.support.sample --seed {SEED} --sample"
 ON_CACHED = "--env cached --chaos cached"
 BUILD_CACHED = Step("python -m haproof build --env cached")
 BUILD_WORDPRESS = Step("python -m tests.support.current_wordpress")
-INTERRUPTIONS = Step("pytest -x tests/target/test_interruptions.py")
+INTERRUPTIONS = "-x tests/target/test_interruptions.py"
 REPAIRS = Step(f"{CONTINUED} tests/target/test_site_faults.py tests/target/test_wounds.py")
 POWER_CUTS = "tests/target/test_power_cuts_under_load.py"
 QUIET = "python -m tests.sabotage.quiet --chaos lab"
@@ -62,15 +69,9 @@ _PARTS = (
             minutes,
             f"build and certify {name}.toml",
             (DELETE, Step(f"python -m haproof certify --env {name} --chaos {name}", certifies=name)),
+            tests_judge=True,
         )
         for name, minutes in DESIGNS.items()
-    ),
-    Part(
-        "slow-cores",
-        75,
-        "certify cached.toml at half the reference speed",
-        (Step(f"python -m tests.support.slow_cores 50 haproof certify {ON_CACHED}"),),
-        before=(BUILD_CACHED,),
     ),
     Part(
         "splits",
@@ -197,7 +198,14 @@ _PARTS = (
         (Step("pytest -x tests/target/test_move_to_nas.py"),),
         after=(DELETE,),
     ),
-    Part("ruler", 20, "measure outages of known length", (Step("python -m tests.benchmarks.ruler", own_network=True),)),
+    Part(
+        "ruler",
+        20,
+        "measure outages of known length",
+        (Step("python -m tests.benchmarks.ruler", own_network=True),),
+        tests_judge=True,
+    ),
+    Part("records", 2, "judge the drills in out/ again", (Step("python -m tests.suites.records"),), tests_judge=True),
     Part(
         "drills",
         100,
@@ -205,24 +213,40 @@ _PARTS = (
         # Drills alone test no promise completely, and such a run is inconclusive.
         (Step(f"{CONTINUED} features -m 'acceptance or drill' --chaos lab --drills all"),),
     ),
-    Part("sabotage", 220, "all mutations, in one matrix", (select_mutations("sabotage"),)),
     Part(
         "sabotage-checks",
         105,
         "acceptance scenarios must notice mutations",
         (select_mutations("sabotage and not slow_mutation"),),
     ),
-    Part("sabotage-drills", 115, "disruptive scenarios must notice mutations", (select_mutations("slow_mutation"),)),
     Part(
-        "quiet",
-        170,
-        "test a healthy site ten times; nothing may fail",
-        (Step(QUIET),),
+        "sabotage-drills",
+        115,
+        "disruptive scenarios must notice mutations",
+        (select_mutations("slow_mutation"),),
+        tests_judge=True,
     ),
     Part(
-        "quiet-calm", 85, "test a healthy site five times; nothing may fail", (Step(f"{QUIET} --runs 5 --load calm"),)
+        "some-mutations",
+        25,
+        "three of those mutations, picked by the seed",
+        (Step(f"{SAMPLED} 3 tests/sabotage -m slow_mutation --chaos lab"),),
+        tests_judge=True,
     ),
-    Part("quiet-busy", 100, "the same, while all processors are busy", (Step(f"{QUIET} --runs 5 --load busy"),)),
+    Part(
+        "quiet-calm",
+        85,
+        "test a healthy site five times; nothing may fail",
+        (Step(f"{QUIET} --runs 5 --load calm"),),
+        tests_judge=True,
+    ),
+    Part(
+        "quiet-busy",
+        100,
+        "the same, while all processors are busy",
+        (Step(f"{QUIET} --runs 5 --load busy"),),
+        tests_judge=True,
+    ),
     Part(
         "upgrades",
         65,
@@ -239,8 +263,16 @@ _PARTS = (
         before=(DELETE,),
         after=(DELETE,),
     ),
-    Part("faults", 185, "interruptions and repairs, on one lab", (INTERRUPTIONS, REPAIRS), before=(DELETE,)),
-    Part("interruptions", 120, "interrupt builds at every action", (INTERRUPTIONS,), before=(DELETE,)),
+    Part(
+        "interruptions", 120, "interrupt builds at every action", (Step(f"pytest {INTERRUPTIONS}"),), before=(DELETE,)
+    ),
+    Part(
+        "some-interruptions",
+        30,
+        "eight of those interruptions, picked by the seed",
+        (Step(f"{SAMPLED} 8 {INTERRUPTIONS}"),),
+        before=(DELETE,),
+    ),
     Part(
         "build-power-cuts",
         80,
@@ -279,6 +311,7 @@ _PARTS = (
         "run the printed CI jobs, and cancel them",
         (Step(f"{CONTINUED} tests/target/test_jobs_on_lab.py"),),
         before=(Step("python -m haproof build"),),
+        is_traced=False,
     ),
     Part(
         "predictions",
@@ -301,6 +334,7 @@ _PARTS = (
         (Step("pytest tests/target/test_owners_files.py"),),
         before=(STOP,),
         after=(STOP,),
+        is_traced=False,
     ),
     Part(
         "home",
@@ -389,7 +423,6 @@ SUITES = {
     "nas": ("certify-nas", "nas-shop"),
     "moves": ("nas-move",),
     "links": ("splits",),
-    "slow-computer": ("slow-cores",),
     "outages": ("ruler", "drills"),
     "mutations": ("sabotage-checks",),
     "slow-mutations": ("sabotage-drills",),
@@ -407,5 +440,7 @@ SUITES = {
     "rescheduling": ("scheduler",),
     "wordpress": ("plugins", "new-site", "owner", "shop"),
     "emulator": ("vm", "emulation"),
+    "sabotage": ("sabotage-checks", "sabotage-drills"),
+    "quiet": ("quiet-calm", "quiet-busy"),
+    "faults": ("interruptions", "repairs"),
 }
-PARTS_OF_SUITES = tuple(name for name in PARTS if any(name in names for names in SUITES.values()))
