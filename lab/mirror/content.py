@@ -70,8 +70,12 @@ def assembly(source: str, kubernetes: str = MINORS[0]) -> Assembly:
         return Assembly((Template13(URL), *LATER_PARTS[kubernetes], MYSQL, CLOUDFLARED))
     if source in ("build", "compile"):
         is_ready = source == "build" and ready.is_available()
-        parts = (ready.IMAGES, ready.PACKAGES) if is_ready else (Images(), KUBERNETES)
-        return Assembly((Template(URL), *parts, MYSQL, HELM, Charts(), CLOUDFLARED, Manifests()))
+        parts = (
+            (ready.IMAGES, ready.PACKAGES, ready.HELM_PACKAGES, Charts(needs=(ready.HELM,)))
+            if is_ready
+            else (Images(), KUBERNETES, HELM, Charts())
+        )
+        return Assembly((Template(URL), *parts, MYSQL, CLOUDFLARED, Manifests()))
     if source == "upstream":
         fetched = (FetchedImages(), FetchedPackages(), FetchedManifests(), FetchedLicences())
         return Assembly((Template(URL), *fetched, MYSQL, HELM, Charts(), CLOUDFLARED))
@@ -107,7 +111,8 @@ def _is_whole(assembled: Path) -> bool:
 def build(progress: Progress, paths: Paths | None = None, source: str = "build", kubernetes: str = MINORS[0]) -> Path:
     """Build what is missing and return the folder with links to everything (see `Assembly`); raises BuildError.
 
-    Go's compiler uses every core, so its builds run one after another, in parallel with recipes that mostly download.
+    Two recipes compile at a time, so that one fills the cores while the other downloads, configures or links. Recipes
+    that mostly download run beside them.
     """
     cache, ordered = builds(paths or Paths.default()), recipes(source, kubernetes)
     started, latest = time.monotonic(), f"Kubernetes {kubernetes}"
@@ -158,14 +163,14 @@ def build_all(cache: Cache, ordered: Sequence[Recipe], progress: Progress) -> Pa
         try:
             return cache.ensure(recipe, made, report)
         except BaseException:
-            ended.set()  # immediately: the other thread must not start its next recipe first
+            ended.set()  # immediately: another thread must not start its next recipe first
             raise
 
-    with ThreadPoolExecutor(1) as compiling, ThreadPoolExecutor(1) as fetching:
+    with ThreadPoolExecutor(2) as compiling, ThreadPoolExecutor(1) as fetching:
         waiting: dict[str, Future[Path]] = {}
         for recipe in ordered:
             names = list(waiting) if recipe is ordered[-1] else [need.name for need in recipe.needs]
-            # No deadlock: recipes in `fetching` need no others, so only `compiling` ever waits for the other thread.
+            # No deadlock: each lane keeps this order, and a recipe waits only for earlier ones.
             lane = compiling if recipe.needs or isinstance(recipe, binaries.GoPrograms) else fetching
             waiting[recipe.name] = lane.submit(ensure, recipe, {name: waiting[name] for name in names})
         try:

@@ -31,19 +31,21 @@ def go_version() -> str:
 class GoPrograms:
     """Programs compiled into `bin/`; `programs` maps their file names to Go packages.
 
-    The go.mod of the wrapper module `modules/NAME` pins the versions.
+    The go.mod of the wrapper module `modules/NAME` pins the versions. Inlining takes a quarter of the compiler's time,
+    so only programs that are `busy` during drills get it.
     """
 
     name: str
     programs: Mapping[str, str]
     ldflags: str = "-s -w"
     cgo: bool = False
+    busy: bool = False
     needs: Sequence[Recipe] = field(default=())
 
     def inputs(self) -> bytes:
         """The wrapper module's files, the programs, the flags and the compiler."""
         files = [(path.name, path.read_text()) for path in sorted((MODULES / self.name).iterdir())]
-        return json.dumps([files, dict(self.programs), self.ldflags, self.cgo, go_version()]).encode()
+        return json.dumps([files, dict(self.programs), self.ldflags, self.cgo, self.busy, go_version()]).encode()
 
     def build(self, into: Path, made: Mapping[str, Path], progress: Progress) -> None:
         """Compile each program, and lay the modules' licences beside them."""
@@ -60,6 +62,7 @@ class GoPrograms:
         """Go's environment: modules are pinned; its temporary files are removed with the recipe's folder."""
         return {
             "CGO_ENABLED": "1" if self.cgo else "0",
+            "GOGC": "400",  # the compiler collects its garbage less often
             "GOFLAGS": "-mod=readonly -buildvcs=false",
             "GOTMPDIR": str(work / "tmp"),
         }
@@ -67,7 +70,9 @@ class GoPrograms:
     @retried
     def _compile(self, work: Path, package: str, output: Path) -> None:
         ldflags = f"{self.ldflags} -extldflags -static" if self.cgo else self.ldflags
-        command: list[str | Path] = ["go", "build", "-trimpath", "-ldflags", ldflags, "-o", output, package]
+        gcflags = "all=-dwarf=false" if self.busy else "all=-dwarf=false -l"  # the linker drops DWARF anyway
+        options = ["-trimpath", "-gcflags", gcflags, "-ldflags", ldflags]
+        command: list[str | Path] = ["go", "build", *options, "-o", output, package]
         run(command, cwd=work, env=self._environment(work), timeout_s=GO_TIMEOUT_S)
 
     def _licences(self, work: Path, into: Path) -> None:
@@ -124,9 +129,12 @@ CNI_PROGRAMS = {
     "tuning": f"{_CNI}/meta/tuning",
 }
 KUBERNETES = GoPrograms(
-    "kubernetes", {p: f"k8s.io/kubernetes/cmd/{p}" for p in KUBERNETES_PROGRAMS}, ldflags=_kubernetes_ldflags()
+    "kubernetes",
+    {p: f"k8s.io/kubernetes/cmd/{p}" for p in KUBERNETES_PROGRAMS},
+    ldflags=_kubernetes_ldflags(),
+    busy=True,
 )
-ETCD = GoPrograms("etcd", {"etcd": "go.etcd.io/etcd/server/v3", "etcdctl": "go.etcd.io/etcd/etcdctl/v3"})
+ETCD = GoPrograms("etcd", {"etcd": "go.etcd.io/etcd/server/v3", "etcdctl": "go.etcd.io/etcd/etcdctl/v3"}, busy=True)
 COREDNS = GoPrograms("coredns", {"coredns": "."})
 FLANNEL = GoPrograms("flannel", {"flanneld": "github.com/flannel-io/flannel"}, cgo=True)
 METALLB = GoPrograms(

@@ -25,6 +25,7 @@ PROGRAM = Cloudflared(
     "cloudflared",
     {"cloudflared": "github.com/cloudflare/cloudflared/cmd/cloudflared"},
     ldflags=f"-s -w -X main.Version={versions.CLOUDFLARED}",
+    busy=True,
 )
 PACKAGE = Package(
     "cloudflared",

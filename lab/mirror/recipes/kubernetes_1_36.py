@@ -29,6 +29,7 @@ CONTAINERD = TaggedPrograms(
     "containerd-2.3",
     {name: f"{_RUNTIME}/cmd/{name}" for name in ("containerd", "containerd-shim-runc-v2", "ctr")},
     ldflags=f"-s -w -X {_RUNTIME}/version.Version=v{VERSIONS['containerd']}",
+    busy=True,
     tags=("no_btrfs",),
 )
 # kubeadm's own Pods ask for a seccomp profile.

@@ -1,4 +1,4 @@
-"""Kubernetes 1.30 from conda-forge's packages, pinned by checksum, in place of the longest compilation."""
+"""Kubernetes 1.30 and Helm 3 from conda-forge's packages, pinned by checksum, in place of their compilation."""
 
 import json
 import platform
@@ -11,7 +11,8 @@ from pathlib import Path
 
 from lab.mirror import versions
 from lab.mirror.command import run
-from lab.mirror.recipes import binaries, debs, images, repacking
+from lab.mirror.recipes import binaries, debs, helm, images, repacking
+from lab.mirror.recipes.signing import SigningKey
 from lab.mirror.recipes.upstream import checked, fetch
 from lab.mirror.recipes.variants import ListedImages
 from lab.mirror.store import BuildError, Progress, Recipe
@@ -91,6 +92,19 @@ KUBERNETES = ReadyPrograms(
             ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
         ),
     ),
+)
+HELM = ReadyPrograms(
+    binaries.HELM.name,
+    (
+        CondaPackage(
+            f"kubernetes-helm-{versions.HELM_READY}-h519d9b9_0",
+            "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
+            ("helm",),
+        ),
+    ),
+)
+HELM_PACKAGES = replace(
+    helm.HELM, packages=(repacking.repack("helm", binaries.HELM, versions.HELM_READY),), needs=(HELM, SigningKey())
 )
 
 
