@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from proxmoxer import ProxmoxAPI
@@ -41,9 +42,9 @@ def run_haproof(*arguments, cwd=ROOT):
     return subprocess.run(command, cwd=cwd, env=variables, capture_output=True, text=True, timeout=900, check=False)
 
 
-def run_module(*words, cwd=ROOT):
+def run_module(*words, cwd=ROOT, python=sys.executable):
     """Run a module of the code in `cwd`, with its output shown; returns the exit code."""
-    return subprocess.run([sys.executable, "-m", *words], cwd=cwd, check=False).returncode
+    return subprocess.run([python, "-m", *words], cwd=cwd, check=False).returncode
 
 
 def stop_lab(*options):
@@ -52,12 +53,22 @@ def stop_lab(*options):
     namespace.leave_joined_network()
 
 
-def export_commit(commit, folder):
-    """Write the files of a release. Its environment files get the selected lab's folder, which it cannot follow."""
+def install_release(commit, folder):
+    """Install a release with its own libraries, before the test joins the lab's network; returns its `run_module`.
+
+    The release's environment files get the folder and the backup server of today's lab.
+    """
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    for file in Path(folder).glob("environments/*.toml"):
-        file.write_text(file.read_text().replace(DEFAULT_STATE, str(Paths.default().state)))
+    repository = load_environment(find_environment("lab")).backup.repository
+    for file in folder.glob("environments/*.toml"):
+        text = file.read_text().replace(DEFAULT_STATE, str(Paths.default().state))
+        file.write_text(text.replace("rest:http://172.31.0.1:8100/", repository))
+    uv, python = Path(sys.executable).with_name("uv"), folder / ".venv/bin/python"
+    subprocess.run([uv, "venv", "-q", "--python", sys.executable], cwd=folder, check=True)
+    requirements = ["--require-hashes", "--compile-bytecode", "-r", "requirements.lock"]
+    subprocess.run([uv, "pip", "install", "-q", "--python", python, *requirements], cwd=folder, check=True)
+    return partial(run_module, cwd=folder, python=python)
 
 
 @contextmanager

@@ -5,12 +5,12 @@ import pytest
 from certificate.history.archive import Archive
 from certificate.record import Record
 from provisioning.session import open_session
-from tests.support.live_lab import export_commit, run_module
+from tests.support.live_lab import install_release, run_module
 from tests.target.test_rebuild import back_up, delete_target
 from tests.target.test_site_edits import publish_content
 
 pytestmark = [pytest.mark.lab, pytest.mark.upgrades]
-RELEASED = "f56515b5"
+RELEASED = "16b0348c"
 NAME = "cached"  # it has every role, and page caches
 ENV = ("--env", NAME)
 INCONCLUSIVE = 6  # the exit code of a certification with one scenario, which proves no promise
@@ -22,11 +22,11 @@ def list_runs():
 
 
 def test_target_of_the_latest_release_is_taken_over_with_nothing_lost(tmp_path, monkeypatch):
-    export_commit(RELEASED, tmp_path)
+    run_release = install_release(RELEASED, tmp_path)
     open_session(NAME)
     monkeypatch.setenv("HAPROOF_LAB_SHARE", "1")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # the release refuses state of a later format
-    assert run_module("haproof", "certify", *ENV, "-k", "last_backup", cwd=tmp_path) == INCONCLUSIVE
+    assert run_release("haproof", "certify", *ENV, "-k", "last_backup") == INCONCLUSIVE
     certificate = (tmp_path / "out" / NAME / "latest").resolve()
     session = open_session(NAME)  # the target has its id now
     address = str(session.environment.wordpress.vip)
@@ -37,7 +37,7 @@ def test_target_of_the_latest_release_is_taken_over_with_nothing_lost(tmp_path, 
     assert open_session(NAME).environment.identity == session.environment.identity
     assert content.list_missing(address) == []
     assert run_module("haproof", "plan", *ENV) == 0
-    assert run_module("haproof", "certificate", "verify", str(certificate), *ENV) == 0
+    assert run_module("haproof", "certificate", "verify", str(certificate)) == 0
     assert [run.began for run in list_runs()] == [Record.read(certificate).began.isoformat(timespec="seconds")]
     assert run_module("haproof", "check", *ENV) == 0
 

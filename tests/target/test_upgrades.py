@@ -16,7 +16,7 @@ from common.poll import poll
 from environments.roles import Role
 from provisioning.session import open_session
 from provisioning.target.survey import UPGRADING
-from tests.support.live_lab import ROOT, build, export_commit, run_haproof, run_module, stop_lab
+from tests.support.live_lab import ROOT, build, install_release, run_haproof, run_module, stop_lab
 from tests.target.test_rebuild import back_up
 from tests.target.test_site_edits import Content, log_in_as_editor, publish_content
 
@@ -82,10 +82,10 @@ def publish_posts(environment):
 
 
 def test_site_of_the_released_commit_runs_on_supported_versions(tmp_path, monkeypatch):
-    export_commit(RELEASED, tmp_path)
+    run_release = install_release(RELEASED, tmp_path)
     open_session("lab")
     monkeypatch.setenv("HAPROOF_LAB_SHARE", "1")
-    assert run_module("provisioning", cwd=tmp_path) == 0
+    assert run_release("provisioning") == 0
     session = open_session("lab")  # the target has its id now
     content, backup = publish_content(session.environment), back_up(session)
     stop_lab("--delete")
