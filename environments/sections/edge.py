@@ -68,7 +68,10 @@ class OutsideHost(Section):
     port: Annotated[Port, Field(description="SSH port of the server", examples=[22])] = 22
     user: Annotated[str, Field(pattern=r"^\w[\w.@-]*$", description="login name", examples=["debian"])]
     private_key: Annotated[
-        SecretRef, Field(description="private key, always as `file:PATH`", examples=["file:~/.ssh/id_ed25519"])
+        SecretRef,
+        Field(
+            description="private key; only the form `file:PATH` is accepted here", examples=["file:~/.ssh/id_ed25519"]
+        ),
     ]
     host_key: Annotated[
         str,

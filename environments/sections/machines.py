@@ -18,7 +18,7 @@ class Ssh(Section):
     """The SSH login to machines. In a build, cloud-init authorises the public key of `private_key` for `user`."""
 
     user: Annotated[Name, Field(description="login name on all machines")]
-    private_key: Annotated[SecretRef, Field(description="private key, always as `file:PATH`")]
+    private_key: Annotated[SecretRef, Field(description="private key; only the form `file:PATH` is accepted here")]
 
     @field_validator("private_key")
     @classmethod
