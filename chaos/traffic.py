@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from chaos.evaluation.outages import explain_unsteady, group_by_service
-from chaos.evaluation.recovery import compute_slow_s, list_unrecovered
+from chaos.evaluation.recovery import compute_slow_s, compute_stretch, list_unrecovered
 from chaos.record.history import (
     Event,
     ProbeResult,
@@ -45,6 +45,10 @@ class Traffic:
     _slow_s: Mapping[str, float] = field(default_factory=dict)
     _results: list[ProbeResult | WriteResult] = field(default_factory=list)
 
+    def _stretch(self, duration_s: float) -> float:
+        """Prolong a time without failures, so that the rarest requests fit into it."""
+        return duration_s * compute_stretch(max(self.intervals_s.values(), default=0.0))
+
     def read_results(self) -> Sequence[Event]:
         """The results of probes and writers in the last RECENT_S, and all earlier failures."""
         since_s = time.monotonic() - RECENT_S
@@ -66,17 +70,17 @@ class Traffic:
         poll("probes and writers running", has_all_results, timeout_s=FIRST_RESULTS_TIMEOUT_S, interval_s=0.2)
 
     def await_steady(self) -> None:
-        """Wait until no probe has failed for `STEADY_S`; this is the steady phase.
+        """Wait until no probe has failed for `STEADY_S` or longer; this is the steady phase.
 
         The baseline is measured in exactly this time. Raises DeadlineExceeded with the service that failed.
         """
         first_s, last_reason = self.record.start_phase("steady"), ""
-        self.wait(STEADY_S + WRITTEN_WITHIN_S)
+        self.wait(self._stretch(STEADY_S) + WRITTEN_WITHIN_S)
 
         def steady() -> tuple[float, float]:
             nonlocal last_reason
             ended_s = self._start_check()
-            began_s = ended_s - STEADY_S if last_reason else first_s
+            began_s = ended_s - self._stretch(STEADY_S) if last_reason else first_s
             if why := explain_unsteady(self.read_results(), (began_s, ended_s), self.intervals_s):
                 if why.partition(":")[0] != last_reason.partition(":")[0]:  # one line for a service
                     self.record.say(f"not steady yet: {why}")
@@ -93,10 +97,10 @@ class Traffic:
     def await_recovered(self, repaired_s: float) -> None:
         """Wait until every service has worked for AFTERWARDS_S. After a timeout, the record shows which one has not."""
         self.record.start_phase("afterwards")
-        self.wait(AFTERWARDS_S + WRITTEN_WITHIN_S)
+        self.wait(self._stretch(AFTERWARDS_S) + WRITTEN_WITHIN_S)
 
         def recovered() -> bool:
-            since_s = self._start_check() - AFTERWARDS_S
+            since_s = self._start_check() - self._stretch(AFTERWARDS_S)
             return not list_unrecovered(self.read_results(), self.intervals_s, since_s, self._slow_s, repaired_s)
 
         with suppress(DeadlineExceeded):

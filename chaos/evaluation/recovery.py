@@ -13,6 +13,7 @@ from common.verdict import Finding, Verdict
 from results.names import WATCHED, name_service
 from results.tolerances import QUIET_MAX_S, RELAPSES, RESPONSE_MAX_S, SLOWER_FACTOR, STEADY_S
 
+INTERVAL_MAX_S = 2.5  # two requests with this interval fit into STEADY_S
 REPLICA = "pod/"  # prefix of the services that probe the replica on one worker
 FILES_OF_A_REPLICA = ("nfs/read", "nfs/write")  # probed in the volume of one replica
 
@@ -23,6 +24,11 @@ class Relapses(NamedTuple):
     number: int
     last_began_s: float
     quiet_until_s: float
+
+
+def compute_stretch(interval_s: float) -> float:
+    """The factor by which a service with rare requests must work longer than STEADY_S to count as steady."""
+    return max(1.0, interval_s / INTERVAL_MAX_S)
 
 
 def find_relapses(probes: Iterable[ProbeResult], repaired_s: float) -> Relapses | None:
@@ -43,7 +49,7 @@ def list_unrecovered(
     slow_s: Mapping[str, float] | None = None,
     repaired_s: float = math.inf,
 ) -> list[str]:
-    """The services that, in STEADY_S from `since_s`, have failed a request, served none, only old pages, or slowly.
+    """The services that, from `since_s` on, have failed a request, served none, only old pages, or slowly.
 
     So are those that may still relapse. `slow_s` is from `compute_slow_s`. A drill waits for more than the judge
     demands, who may count one request less.
@@ -113,7 +119,8 @@ def _check_service(
     within = [probe for probe in results if phase.at_s <= probe.intended_s and probe.ended_s < following.at_s]
     failed = [probe for probe in within if not probe.ok]
     until_s = following.at_s if following.name == "fault" else max(following.at_s, probes[-1].intended_s)
-    steady_s = min(STEADY_S, following.at_s - phase.at_s)  # in format 3, this phase may be shorter
+    steady_s = STEADY_S * compute_stretch(history.header.intervals_s[service])
+    steady_s = min(steady_s, following.at_s - phase.at_s)  # in format 3, this phase may be shorter
     if len(failed) > 1 and any(probe.ended_s > until_s - steady_s for probe in failed):
         share = f"{len(failed)} of {len(within)} requests"
         return Finding(Verdict.REFUTED, f"{what}, failures did not end ({share}): {failed[-1].error}")

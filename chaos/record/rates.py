@@ -11,10 +11,11 @@ from common.errors import ActionFailed
 from environments.roles import Role
 from provisioning.session import Session
 
-# For slower editors: two writes still fit into the steady phase.
-COARSE_INTERVAL_S = 2.5
+COARSE_INTERVAL_S = 2.5  # of editors; a longer one prolongs the steady phase
+SITE_PAGES = 3  # take turns with the front page; few, so that one that fails is requested several times in a fault
 # In WooCommerce, a page takes about five times the CPU time of a plain one, and an order takes that of six such pages.
-SHOP_PAGE_INTERVAL_S, SHOP_ORDER_INTERVAL_S = 2.0, 24.0
+SHOP_PAGE_INTERVAL_S, SHOP_EDITOR_INTERVAL_S, SHOP_ORDER_INTERVAL_S = 6.0, 9.0, 36.0
+SHOP_SITE_PAGES = 1  # each page cache fetches each page that has readers again and again
 
 
 @dataclass(frozen=True)
@@ -31,6 +32,7 @@ class Rates:
     pace: PacePlan | None = None
     page_interval_s: float = 0.0
     order_interval_s: float = ORDER_INTERVAL_S
+    site_pages: int = SITE_PAGES
 
     @classmethod
     def on_shared_computer(cls, cores: int, *, lowest: bool = False, has_shop: bool = False) -> "Rates":
@@ -38,10 +40,12 @@ class Rates:
         most = LOWEST_RATE if lowest else max(rate for rate, idle in IDLE_CORES_BY_RATE.items() if idle < cores)
         start = min(START_RATE, most)
         why = "the drill is repeated" if lowest else "this computer runs the target too"
-        page_s, order_s = (SHOP_PAGE_INTERVAL_S, SHOP_ORDER_INTERVAL_S) if has_shop else (0.0, ORDER_INTERVAL_S)
-        shop = f", a page every {page_s:g} s, an order every {order_s / SHOPPERS:g} s" if has_shop else ""
-        reason = f"{start:g} probes a second{shop}, and slower editors: {why}"
-        return cls(most, COARSE_INTERVAL_S, reason, PacePlan(start=start, most=most), page_s, order_s)
+        pace = PacePlan(start=start, most=most)
+        if not has_shop:
+            return cls(most, COARSE_INTERVAL_S, f"{start:g} probes a second, and slower editors: {why}", pace)
+        page_s, editor_s, order_s = SHOP_PAGE_INTERVAL_S, SHOP_EDITOR_INTERVAL_S, SHOP_ORDER_INTERVAL_S
+        shop = f"a page every {page_s:g} s, an order every {order_s / SHOPPERS:g} s, and a post every {editor_s:g} s"
+        return cls(most, editor_s, f"{start:g} probes a second, {shop}: {why}", pace, page_s, order_s, SHOP_SITE_PAGES)
 
 
 def choose_rates(session: Session, *, lowest: bool = False) -> Rates:

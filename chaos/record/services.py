@@ -23,7 +23,7 @@ from chaos.record.probe import (
     SshProbe,
     TcpProbe,
 )
-from chaos.record.rates import Rates
+from chaos.record.rates import SITE_PAGES, Rates
 from chaos.record.sql import SiteDatabase
 from chaos.record.updates import Updates
 from chaos.record.workload import EditorLogin, PostWriter, RowWriter, UploadWriter, WritePlan
@@ -59,7 +59,6 @@ CACHE_INTERVAL_S = 0.1  # for cached pages, and for MetalLB's address beside a c
 STORED_WITHIN_S = 2.0  # a page that a cache does not store by then is not for readers
 ROW_INTERVAL_S, POST_INTERVAL_S, UPLOAD_INTERVAL_S = 0.1, 1.5, 2.0
 UPDATE_INTERVAL_S, READ_INTERVAL_S = 2.0, 1.0
-SITE_PAGES = 3  # take turns with the front page; few, so that one that fails is requested several times in a fault
 PAGE_COPIES = 2  # of each page, to find the texts that do not change with each request
 CONFIG_MAP = "haproof-drill"  # the name of the ConfigMap that the API probes read, and a label of all of theirs
 # They write to these in turn: one for each request that may be pending.
@@ -78,7 +77,10 @@ def plan_probes(
     environment, shell, cluster = target.session.environment, target.session.shell, target.cluster
     serving = [worker for worker in environment.with_role(Role.WORKER) if roles.replicas.get(worker.name)]
     untouched = [worker for worker in serving if worker not in targets]
-    visitors = [learn_content(probe) if probe.whole_page else probe for probe in create_visitor_probes(environment)]
+    rates = rates or Rates(environment.chaos.probes_per_second)
+    visitors = [
+        learn_content(one, rates.site_pages) if one.whole_page else one for one in create_visitor_probes(environment)
+    ]
     probes = (
         *visitors,
         *(create_cache_probes(environment, visitors) if environment.page_cache else ()),
@@ -89,10 +91,9 @@ def plan_probes(
         *(create_replica_probe(environment, shell, worker) for worker in serving),
         *(_file_and_dns_probes(environment, shell, cluster, untouched[0]) if untouched else ()),
     )
-    per_second = (rates or environment.chaos).probes_per_second
-    page_interval_s = rates.page_interval_s if rates else 0.0
+    per_second, page_interval_s = rates.probes_per_second, rates.page_interval_s
     limited = (limit_rate(probe, per_second, page_interval_s if probe.service in PAGES else 0.0) for probe in probes)
-    return ProbePlan(probes=tuple(limited), pace=rates.pace if rates else None)
+    return ProbePlan(probes=tuple(limited), pace=rates.pace)
 
 
 def limit_rate(probe: AnyProbe, per_second: float, interval_min_s: float = 0.0) -> AnyProbe:
@@ -175,13 +176,13 @@ def create_reader_probe(pages: PageProbe | PublicPageProbe) -> PageProbe | Publi
     return type(pages).model_validate({**reader, "as_browser": True, "interval_s": CACHE_INTERVAL_S})
 
 
-def learn_content(probe: PageProbe | PublicPageProbe) -> PageProbe | PublicPageProbe:
+def learn_content(probe: PageProbe | PublicPageProbe, site_pages: int = SITE_PAGES) -> PageProbe | PublicPageProbe:
     """A probe that also visits the site's own pages, and demands the content which each has now.
 
     Raises DeadlineExceeded without a whole page.
     """
     own = _read_copies(probe, probe.path)
-    others = {path: _read_copies(probe, path) for path in find_site_pages(probe.fetch, SITE_PAGES)}
+    others = {path: _read_copies(probe, path) for path in find_site_pages(probe.fetch, site_pages)}
     content = {
         "passages": find_passages(own),
         "other_pages": {path: find_passages(copies) for path, copies in others.items()},

@@ -58,10 +58,9 @@ def test_slower_editors_still_write_twice_in_the_steady_phase(monkeypatch):
     assert all(2 * one.interval_s < STEADY_S for one in coarse.writers)
 
 
-@pytest.mark.parametrize(("run", "expected"), [(run_here, (2.0, 24.0)), (run_elsewhere, (0.0, 6.0))])
+@pytest.mark.parametrize(("run", "expected"), [(run_here, (6.0, 36.0)), (run_elsewhere, (0.0, 6.0))])
 def test_test_shop_on_this_computer_gets_fewer_pages_and_orders(tmp_path, run, expected):
     (file := tmp_path / "site.toml").write_text('name = "site"\nextends = ["lab"]\nwordpress.test_shop = true\n')
     chosen = choose_rates(SimpleNamespace(environment=load_environment(file), shell=SimpleNamespace(run=run)))
     assert (chosen.page_interval_s, chosen.order_interval_s) == expected
-    assert ("a page every 2 s, an order every 8 s" in chosen.reason) is (run is run_here)
-    assert 2 * chosen.page_interval_s < STEADY_S
+    assert ("a page every 6 s, an order every 12 s, and a post every 9 s" in chosen.reason) is (run is run_here)
