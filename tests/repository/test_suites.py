@@ -302,6 +302,12 @@ def test_part_is_due_and_marked_once_code_that_it_ran_has_changed(checkout, name
     assert (OUTDATED in render_pages(checkout)[checkout / LOG]) == is_due
 
 
+def test_program_for_machines_counts_in_full_although_it_was_only_imported():
+    before = MODULE + 'if __name__ == "__main__":\n    work()\n'
+    trace = Trace(executed=[], imported=["provisioning/page_cache/crawler.py"])
+    assert trace.is_affected(trace.imported[0], lambda: (before, before.replace("return 1", "return 2")))
+
+
 def test_change_of_the_judge_makes_only_its_tests_due(checkout):
     pass_parts(checkout, "drills", "records", "ruler", "certify-lab")
     write_file(checkout, "chaos/evaluation/rules.py", "")

@@ -9,8 +9,9 @@ from pydantic import BaseModel
 
 FOLDER = "docs/development/executed"  # in docs/, where a new trace is no change of the code
 TRACER = Path(__file__).with_name("tracing")
-# Some of their modules run only on machines, where no tracer sees them.
+# Some of their modules run on machines, where no tracer sees them.
 SHIPPED = ("lab", "provisioning")
+MAIN = '__name__ == "__main__"'  # such a program may be imported here, and run on a machine
 DEFINITIONS = (ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -44,8 +45,9 @@ class Trace(BaseModel):
             return package in map(get_package, self.executed + self.imported)
         if name not in self.executed + self.imported and package not in SHIPPED:
             return False
-        before, after = (describe_code(text, with_bodies=name not in self.imported) for text in read_versions())
-        return before != after
+        before, after = read_versions()
+        may_run = name not in self.imported or (package in SHIPPED and MAIN in before)
+        return describe_code(before, with_bodies=may_run) != describe_code(after, with_bodies=may_run)
 
 
 def get_package(name: str) -> str:
