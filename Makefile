@@ -55,9 +55,9 @@ long: setup ## long tests: SUITE=day, SUITE=release or the name of one; else the
 drills ruler faults edits hosts upgrades neighbours rebuild vm emulation owner own-files home remedies cache plugins shop incidents sabotage quiet: setup
 	@$(RUN_LONG) $@
 
-unit: setup ## tests that need neither root nor a target
+unit: setup ## quick tests that need neither root nor a target. SLOW=1: also those with real servers and timers
 	@# The real scheduler comes from the lab's mirror.
-	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)" $(AT_ONCE) --ignore tests/existing/test_real_scheduler.py
+	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)$(if $(SLOW),, and not slow)" $(AT_ONCE) --ignore tests/existing/test_real_scheduler.py
 
 check: setup ## lint, imports and types
 	git ls-files -z '*.sh' | xargs -0 shellcheck

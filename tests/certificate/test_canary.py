@@ -153,6 +153,7 @@ def completed_run(checkout: Path) -> "subprocess.CompletedProcess[str]":
     )
 
 
+@pytest.mark.slow
 def test_run_leaks_no_secret_in_files_or_output(
     completed_run: "subprocess.CompletedProcess[str]", checkout: Path
 ) -> None:
@@ -170,6 +171,7 @@ def test_run_leaks_no_secret_in_files_or_output(
     assert verify(folder, []).differences == ()
 
 
+@pytest.mark.slow
 @settings(derandomize=True, max_examples=50)
 @given(st.text(st.characters(min_codepoint=0x20, codec="utf-8"), min_size=8, max_size=40), st.text(max_size=5))
 def test_redactor_hides_every_encoding_of_secret(secret: str, padding: str) -> None:

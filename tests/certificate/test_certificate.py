@@ -637,6 +637,7 @@ def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> Proje
     return Project(pytester)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step_code", "options", "code"),
     [
@@ -684,6 +685,7 @@ def test_missing_evidence_does_not_prevent_certificate(project: Project) -> None
     assert project.record.scenarios[1].evidence == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stored", "code", "outcome", "element"),
     [
@@ -707,6 +709,7 @@ def test_scenario_whose_steps_pass_is_no_kinder_than_its_drill(stored, code, out
     assert f"<{element} " in (folder / "junit.xml").read_text()
 
 
+@pytest.mark.slow
 def test_evidence_is_private_and_contains_no_session_token(project: Project) -> None:
     (project.pytester.path / "out").mkdir(mode=0o755)
     token = "eyJhbGciOiJSUzI1NiJ9.eyJlbWFpbCI6ImFAZXhhbXBsZS5vcmcifQ.c2lnbmF0dXJl"

@@ -32,7 +32,7 @@ CERTIFICATE_MAX_BYTES, README_PICTURE_MAX_BYTES = 3_000_000, 250_000
 # The text that is visible without scrolling: every line that ends within the window.
 FIRST_SCREEN = """[...document.querySelectorAll('h1, .head p, dd, .spot, .row > summary')].filter(
     each => each.getBoundingClientRect().bottom <= innerHeight).map(each => each.innerText.replace(/\\s+/g, ' '))"""
-pytestmark = pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed: make setup")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="chromium is not installed: make setup")]
 
 
 @pytest.fixture(scope="module")

@@ -15,6 +15,8 @@ from health.part_state import PartState
 from steps.drills import DrillRunner
 from tests.chaos.test_chaos_drill import DRILL, fake_target  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def run(fake_target, monkeypatch):  # noqa: F811

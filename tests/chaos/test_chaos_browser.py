@@ -20,6 +20,7 @@ def test_about_half_of_the_readers_of_each_page_are_tracked(pages):
         assert any("consent" in visit.headers["Cookie"] for visit in tracked)
 
 
+@pytest.mark.slow
 def test_readers_cost_little_outlast_an_outage_and_notice_a_missing_file():
     with run_sites(lifetime_s=600, patience_s=40) as create_site:
         site = create_site()

@@ -35,6 +35,7 @@ def judge(drill, losses=(), env="lab", promised_s=()):
     return history, evaluate(history)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("env", "outcome", "summary"),
     [

@@ -228,6 +228,7 @@ PLANS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", PLANS)
 def test_recorder_exits_when_disk_is_full(module: str, tmp_path: Path) -> None:
     """The file size limit acts as a full disk; the pipe stays open."""
@@ -348,6 +349,7 @@ healer.main(["--env", "lab"])
 """
 
 
+@pytest.mark.slow
 def test_healer_waits_for_lock_only_after_its_drill_died(tmp_path: Path) -> None:
     """The next drill undoes the faults before it starts. After that, the journal has only the faults of that drill."""
     state = State(tmp_path)

@@ -62,6 +62,7 @@ from steps.drills import DrillRunner, check_downtime
 from tests.chaos.test_chaos_fault import ENVIRONMENT, FACTS, MACHINES, Powers, compute_budgets
 from tests.common.test_interrupts import discard_interrupt, replace_interrupt
 
+pytestmark = pytest.mark.slow
 TUNNEL_CLIENT = ENVIRONMENT.machine("srv-tunnel01")
 INTERVAL_S = 0.02
 TIMES = ("intended_s", "started_s", "ended_s")

@@ -34,6 +34,7 @@ from results.timers import Timers, data_node_unreachable, in_sequence, sql_node_
 from tests.support.drill_records import DATA, FILES, HEALTHY, PAGES, SITE, Loss, certify, create_record, evaluate
 from tests.support.hosts import HOSTS, load_cluster, serve_site
 
+pytestmark = pytest.mark.slow
 LOST, EMPTIED = DRILLS["hypervisor-lost"], DRILLS["hypervisor-emptied"]
 
 

@@ -80,6 +80,7 @@ def create_page_probe(port):
     return PageProbe.model_validate({**probe.model_dump(), "host": "127.0.0.1", "port": port})
 
 
+@pytest.mark.slow
 def test_dead_wordpress_fails_its_probe_and_not_that_of_readers(site, monkeypatch):
     monkeypatch.setattr(services, "STORED_WITHIN_S", 1)
     pages = create_page_probe(site.right).model_copy(update={"other_pages": {"/private": (), "/post": ()}})

@@ -35,6 +35,7 @@ from tests.support.ndb_login import create_login
 from tests.support.processes import list_children
 from tests.support.served import run_server
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 INTERVAL_S = 0.05
 

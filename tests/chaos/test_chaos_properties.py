@@ -15,6 +15,7 @@ from chaos.record.history import History, Pressure, ProbeResult, WriteResult
 from common.verdict import Verdict
 from tests.support.drill_records import INTERVALS_S, STEADY_S, Loss, certify, create_record, evaluate, plan
 
+pytestmark = pytest.mark.slow
 ENVIRONMENTS = ("lab", "ha")
 ROUND_S = 130.0
 # Each service of each core drill, with a limit or without; and one drill for each other kind of limit.

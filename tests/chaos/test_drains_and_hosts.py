@@ -21,6 +21,7 @@ from tests.support.lab_client import SECRET, TOKEN
 from tests.support.lab_cluster import BMC_PASSWORD, LabCluster
 from tests.support.short_drills import shorten_drills
 
+pytestmark = pytest.mark.slow
 ALLOWED = "[chaos]\nallowed = true\nprobes_per_second = 5\nsettle_s = 0.1\n"
 POD = "press-5d9-node3"
 

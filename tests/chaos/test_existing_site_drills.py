@@ -39,6 +39,7 @@ from tests.support import short_drills
 from tests.support.existing_site import LOCAL, PASSWORD, make_deployment, make_objects, serve_by_https, serve_site
 from tests.support.lab_client import SECRET, TOKEN, LabClient
 
+pytestmark = pytest.mark.slow
 ALLOWED = "[chaos]\nallowed = true\nprobes_per_second = 5\n"
 BROKEN = Finding(Verdict.REFUTED, "it did not come back")
 FEATURE = 'Feature: Mine\n  Scenario: Cut\n    When the power of "{}" is cut for {} seconds\n    Then {}\n'

@@ -28,6 +28,7 @@ from tests.chaos.test_existing_site_drills import pve, run_short_drill, session_
 from tests.chaos.test_marks import cut_power, killed, served, session  # noqa: F401 - fixtures
 from tests.support.lab_client import TOKEN
 
+pytestmark = pytest.mark.slow
 # ruff: noqa: F811 - fixtures
 BOTH = "healed: power cut of node2\nhealed: drain of node3\n"
 WITHOUT_AUDIT = {"/vms": frozenset({"VM.Audit", "VM.PowerMgmt", "VM.Config.Options"})}

@@ -20,6 +20,7 @@ from existing.cluster.session import open_site
 from tests.chaos.test_drains_and_hosts import ALLOWED, inject, is_cordoned, plan
 from tests.chaos.test_existing_site_drills import pve, site  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.slow
 NOTES = "My notes\nhaproof fault {not a mark"
 
 

@@ -58,6 +58,7 @@ def silent_port(monkeypatch):
         yield server.getsockname()[1]
 
 
+@pytest.mark.slow
 def test_probes_back_off_and_record_it(silent_port):
     probe = TcpProbe(service="nfs", host="127.0.0.1", port=silent_port, timeout_s=0.5)
     probes, events = run_for(3.5, probe, PacePlan(start=5, most=20))
@@ -70,6 +71,7 @@ def test_probes_back_off_and_record_it(silent_port):
         assert apart_s == 0.4 or one.intended_s < change.at_s
 
 
+@pytest.mark.slow
 def test_service_that_hangs_on_full_cores_gets_few_open_requests(silent_port):
     probe = PageProbe(service="vip", host="127.0.0.1", port=silent_port, timeout_s=2, interval_s=0.1)
     probes, _ = run_for(6, probe, PacePlan(start=2.5, most=2.5))

@@ -110,6 +110,7 @@ def test_degraded_store_bars_every_machine_also_if_it_was_so_before(cluster, nam
     assert not ask(cluster.open(chaos=paste(refusal)), node)
 
 
+@pytest.mark.slow
 @SEEDED
 @given(
     safe_clusters(),

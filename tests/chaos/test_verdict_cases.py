@@ -244,6 +244,7 @@ def test_hosts_lost_upload():
     assert "acknowledged and lost" in judged.text
 
 
+@pytest.mark.slow
 def test_hosts_down_despite_peers():
     """Every machine of the lost host has a peer. No public page for 45 s, and again for 50 s after the repair."""
     plan = built("cluster", "hypervisor-lost").changed(recovery_s=80)

@@ -229,6 +229,7 @@ def test_persistent_rate_limit_is_one_clear_error(connect_scripted: ConnectScrip
         account.make_tunnel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "message"),
     [

@@ -22,6 +22,7 @@ ip neighbour show 192.0.2.2
 ASK = "from clients.arp import *; print(*find_owners(IPv4Address('192.0.2.2'), None, ()))"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs network namespaces")
 def test_owner_is_heard_and_the_neighbour_table_stays():
     command = ["unshare", "--net", "sh", "-ec", SCRIPT, sys.executable, ASK]

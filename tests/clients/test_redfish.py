@@ -36,6 +36,7 @@ def test_refusal_without_a_reason_points_to_role_and_password(monkeypatch):
     assert read_refusal(monkeypatch, 403, "Forbidden").endswith("role, and the password in env:BMC_PASSWORD")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("field", ["MessageId", "MessageID"])
 def test_reason_without_a_text_is_named_by_its_id(monkeypatch, field):
     error = {"message": "See @Message.ExtendedInfo", "@Message.ExtendedInfo": [{field: "iLO.2.14.LicenseKeyRequired"}]}

@@ -112,6 +112,7 @@ def test_traceback_on_request_lacks_secrets(monkeypatch):
     assert ("Traceback" in output, secret[:8] in output) == (True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("say", [typer.echo, print, lambda text: Console().print(text)])
 def test_work_goes_on_without_its_output(say, unwritable, monkeypatch, capsys):
     descriptor, why = unwritable

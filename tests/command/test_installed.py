@@ -12,6 +12,7 @@ from common.version import read_release
 from tests.repository.test_docs import list_commands
 from tests.support.wheel import ROOT, install_wheel, run
 
+pytestmark = pytest.mark.slow
 # Prints the lines on standard input that the command's parser refuses. It runs none, and values may be placeholders.
 PARSE = """
 import json, sys, typer

@@ -89,6 +89,7 @@ def run(command):
     return CliRunner().invoke(app, [*command.split(), "--env=a.toml"], catch_exceptions=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [Environment, ExistingSite])
 def test_secret_in_any_text_key_is_in_no_output(folder, monkeypatch, model):
     """Each key gets a URL with a secret. `report` and one other command run, and fail where they open the target."""
@@ -128,6 +129,7 @@ def test_report_has_no_secret_of_any_url_part_or_variable(folder, monkeypatch, u
     assert find_leaks(folder.with_name("report.txt"), secrets) == []
 
 
+@pytest.mark.slow
 def test_existing_site_is_checked_and_reported_without_its_secrets(folder):
     rng = random.Random(SEED)
     comment, command, path, variable = secrets = [create_secret(rng) for _ in range(4)]

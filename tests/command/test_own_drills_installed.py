@@ -18,6 +18,7 @@ from common.verdict import Verdict
 from tests.command.test_installed import prefix  # noqa: F401 - a fixture
 from tests.support.wheel import ROOT, TIMEOUT_S, run
 
+pytestmark = pytest.mark.slow
 TITLE = 'Strict <script>alert(1)</script> [/b] ../"x"'
 FEATURE = f"""\
 Feature: Mine

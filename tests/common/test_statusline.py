@@ -155,6 +155,7 @@ def test_last(): print("captured"); time.sleep(0.5); assert False
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["-v", "--tb=short"])
 def test_status_lines_do_not_damage_the_results_of_pytest(option: str, tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(CONFTEST)

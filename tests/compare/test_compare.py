@@ -89,6 +89,7 @@ def drill(tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.slow
 def test_longer_grace_period_is_worse_and_named(drill):
     assert drill("before", 22, 25, 19).exit_code == 0
     drill.target.timers, drill.target.kubelet = Timers(node_grace_s=80), "v1.30.2"

@@ -28,6 +28,7 @@ from tests.compare.results import (
 )
 from tests.support.drill_records import Loss
 
+pytestmark = pytest.mark.slow
 SEEDS = range(5)
 COUNTS = {"front page": 300, "asset": 900, "search": 30}
 

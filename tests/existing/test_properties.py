@@ -6,6 +6,7 @@ import re
 import shlex
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ from existing.advice.remedies import Adviser
 from existing.cluster.machines import SiteUnclear
 from tests.support.clusters import DISK, EMPTY_DIR, HOST, HOST_PATH, LONGHORN, NFS, RBD, SampleCluster, csi, homelab
 
+pytestmark = pytest.mark.slow
 SEEDED = settings(derandomize=True, deadline=None, max_examples=120, database=None)
 NODES = ["n1", "n2", "n3", "n4", "n5", "n6"]
 SECRET = {"secretKeyRef": {"name": "settings", "key": "a"}}

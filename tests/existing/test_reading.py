@@ -191,6 +191,7 @@ def test_failed_read_is_neither_healthy_nor_without_weak_points(site, monkeypatc
     assert next(format_check(session.facts, ())).startswith("Weak points: unknown")
 
 
+@pytest.mark.slow
 def test_check_with_a_failed_read_is_inconclusive(site):
     site.write_file()
     site.failures, site.retry_after = {LEASES: [429] * 100}, "3600"

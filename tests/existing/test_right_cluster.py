@@ -23,6 +23,7 @@ from health.part_state import HEALTHY_STATE
 from tests.support.existing_site import TOKEN, Handler, serve_site
 from tests.support.served import run_server
 
+pytestmark = pytest.mark.slow
 DRAIN = ("chaos", "run", "drain-node3", "--chaos=home", "--dry-run")
 
 

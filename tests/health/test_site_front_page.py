@@ -55,6 +55,7 @@ def test_page_of_a_cache_or_a_proxy_is_not_the_site():
     assert "no sign of WordPress" in read((200, {}, "Welcome to nginx")).doubt
 
 
+@pytest.mark.slow
 def test_own_ca_is_a_mistake_in_the_file_and_no_failed_promise(tmp_path):
     with serve_site(tmp_path) as site, serve_by_https(site) as (site.url, _):
         site.write_file()

@@ -74,6 +74,7 @@ from provisioning.session import Session
 from steps.site.administration import build_logins
 from tests.support.live_edge import SIZES, LiveEdge, Origin, cloudflared, live_edge
 
+pytestmark = pytest.mark.slow
 CONTRACT = Path(__file__).resolve().parents[3] / "shared/contracts/cloudflare-openapi-subset-20240806.json.gz"
 HOST = "www.example.org"
 ADMIN = "editor@example.org"

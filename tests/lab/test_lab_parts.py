@@ -451,6 +451,7 @@ def test_snapshot_and_rollback_wait_for_machines_of_the_same_name(lab: LabClient
     assert output == "lab: worker: guest 101: snapshot: no space; worker: guest 102: snapshot: no space\n"
 
 
+@pytest.mark.slow
 def test_interrupted_snapshot_leaves_no_machine_suspended(lab: LabClient, monkeypatch: pytest.MonkeyPatch) -> None:
     """At the Ctrl-C, snapshots are being taken, and one machine has lost its power."""
     get_finished_task = machines._get_finished_task

@@ -119,6 +119,7 @@ def test_invalid_plan_is_rejected(changes: dict[str, Any], message: str) -> None
 # Counters and records
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.floats(0, 30), st.floats(0, 20), st.booleans()), max_size=60), st.integers(1, 4))
 def test_sum_of_worker_counters_equals_one_counter(requests: list[tuple[float, float, bool]], workers: int) -> None:
     single, merged = LoadCounters(), LoadCounters()
@@ -168,6 +169,7 @@ def count_one_minute(slow_s: float = 0.05, failed: int = 0, late: int = 0, reque
     return counters
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(1, 3_600_000_000), max_size=50),
     st.lists(st.sampled_from([0, 50, 90.0, 99.9, 100]) | st.floats(0, 100), min_size=1),
@@ -317,6 +319,7 @@ def test_report_is_one_page_with_diagrams_and_has_the_same_data_as_json_and_csv(
     assert sum(int(row["requests"]) for row in rows) == 1200
 
 
+@pytest.mark.slow
 def test_report_of_one_hour_is_smaller_than_two_megabytes(tmp_path: Path) -> None:
     counters = LoadCounters()
     for second in range(3600):

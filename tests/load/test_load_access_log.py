@@ -224,6 +224,7 @@ def test_sample_of_a_large_log_keeps_its_mix_and_its_rare_pages(read, monkeypatc
     assert (len(pages), len(set(pages))) == (500, pytest.approx(125, rel=0.25))
 
 
+@pytest.mark.slow
 def test_run_replays_the_log_at_its_peak_and_keeps_no_address_or_path(session, tmp_path):  # noqa: F811
     (tmp_path / "log").write_text(create_steady_log(4, ("/?s=rare-illness", "/a.css")))
     with serve(lambda *_: create_page()) as site:

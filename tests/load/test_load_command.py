@@ -213,6 +213,7 @@ def test_user_agent_on_another_site_contains_the_contact(captured_plans: list[Pl
     ]
 
 
+@pytest.mark.slow
 def test_user_agent_on_the_target_contains_the_administrators_address(session: Any, tmp_path: Path) -> None:
     with site() as server:
         run_command("run", "--to", url(server), "--duration", "1", "--out", str(tmp_path / "run"))
@@ -420,6 +421,7 @@ def test_capacity_is_measured_and_stored(session: Any, monkeypatch: pytest.Monke
     assert (tmp_path / "run" / report.PAGE).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["ctrl-c in a trial", "ctrl-c between trials", "invalid trial"])
 def test_interrupted_search_is_reported_as_incomplete_with_its_trials(
     cause: str, session: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -636,6 +638,7 @@ def test_estimate_of_a_search_includes_the_time_between_trials_and_after_power_c
     assert minutes == [20, 35]
 
 
+@pytest.mark.slow
 def test_results_have_no_login_or_query_value(session: Any, tmp_path: Path, monkeypatch: Any) -> None:
     secrets = ["password-of-the-site", "value-of-the-query"]
     with site() as server:

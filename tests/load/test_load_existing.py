@@ -18,6 +18,7 @@ from tests.load.test_load_command import run_command
 from tests.load.test_load_generator import ROOT
 from tests.support.existing_site import serve_by_https, serve_site
 
+pytestmark = pytest.mark.slow
 ALLOWED = "chaos.allowed = true\nload.objective.p95_ms = 1000\n"
 CEILING = "load.rate_max = 20\n"
 

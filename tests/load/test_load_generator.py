@@ -33,6 +33,7 @@ from tests.support.live_site import private_network
 from tests.support.processes import list_children
 from tests.support.served import run_server
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 SLOW_S, BUSY_S = 0.8, 1.5
 SECRET = "0123456789abcdef" * 2

@@ -30,7 +30,7 @@ from tests.load.test_load_command import run_command, session, simulate_site  # 
 from tests.load.test_load_generator import ROOT, url
 from tests.support.served import run_server
 
-pytestmark = pytest.mark.usefixtures("session")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("session")]
 each_client = pytest.mark.parametrize("client", ["HttpUser", "FastHttpUser"])
 SLOW_S = 0.3
 

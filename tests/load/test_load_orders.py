@@ -116,6 +116,7 @@ def send_orders(shop, folder, count, **changes):
     return summarize_record(record.read(folder / "run"))
 
 
+@pytest.mark.slow
 def test_run_orders_as_a_browser_does_and_removes_its_orders_and_those_of_a_killed_run(shop, monkeypatch, tmp_path):
     aim_at_shop(monkeypatch, shop.server_port)
     shop.orders += [f"{campaign.MARK}{16 * 'a'}", "customer"]
@@ -132,6 +133,7 @@ def test_run_orders_as_a_browser_does_and_removes_its_orders_and_those_of_a_kill
     assert (shop.orders, shop.has_product) == (["customer"], False)
 
 
+@pytest.mark.slow
 def test_only_confirmed_orders_count_also_by_the_classic_form_and_past_a_cache(shop, tmp_path):
     shop.checkout = FORM
     shop.refusals = [(200, '{"result": "failure", "messages": "<li>No stock</li>"}'), (200, "Fatal error"), (500, "")]
@@ -148,6 +150,7 @@ def test_last_customer_has_time_for_long_pauses():
     assert [plan.last_visits_s for plan in plans] == [15, 60]
 
 
+@pytest.mark.slow
 def test_rate_limit_of_the_store_api_is_no_capacity(shop, tmp_path):
     shop.refusals = [(400, '{"code": "rate_limit_exceeded", "message": "Too many requests."}')]
     with suppress(LoadIncomplete):  # unless the run has ended before the brake looks

@@ -19,6 +19,8 @@ from tests.load.test_load_command import FakeGenerator, run_command, session  # 
 from tests.support.drill_records import load
 from tests.support.live_cache import run_cache, run_pages
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def servers():

@@ -266,6 +266,7 @@ def test_simultaneous_editors_do_not_end_each_others_login(blog: Blog) -> None:
     assert browser.steps[-1] == "change"
 
 
+@pytest.mark.slow
 def test_editors_who_arrive_during_a_slow_login_wait_for_it(blog, tmp_path, monkeypatch):
     log_in = WordPressHandler._log_in
     monkeypatch.setattr(WordPressHandler, "_log_in", lambda *given: threading.Event().wait(0.5) or log_in(*given))
@@ -297,6 +298,7 @@ def test_expired_login_fails_once_and_is_renewed(blog: Blog) -> None:
     assert len(blog.state.posts) == 3
 
 
+@pytest.mark.slow
 def test_every_kind_of_visit_succeeds_in_the_generator(blog: Blog, tmp_path: Path) -> None:
     weights = dict.fromkeys((Visit.READ, Visit.SEARCH, Visit.COMMENT, Visit.EDIT, Visit.PUBLISH, Visit.UPLOAD), 1.0)
     url = f"http://127.0.0.1:{blog.server_address[1]}/"

@@ -19,6 +19,7 @@ from tests.load.test_load import HEADER, create_plan, write_record
 from tests.load.test_load_command import run_command, session  # noqa: F401 - a fixture
 from tests.support.served import run_server
 
+pytestmark = pytest.mark.slow
 CHALLENGE = "<html><head><title>Just a moment...</title></head><body>Wait.</body></html>"
 
 

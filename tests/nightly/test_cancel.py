@@ -15,6 +15,7 @@ from tests.chaos.test_existing_site_drills import FEATURE, pve, site  # noqa: F4
 from tests.support.ci_jobs import Pipeline, commit
 from tests.support.live_lab import ROOT
 
+pytestmark = pytest.mark.slow
 # Sends signals to the night, and reports the ones that it gets.
 COMMAND = """
 trap 'echo interrupted >&2; stopping=1' INT

@@ -16,6 +16,7 @@ from nightly.jobs import KEPT
 from nightly.runs import KILL_AFTER_S, TIMEOUT_S
 from tests.support.ci_jobs import GITLAB_GRACE_S, SYSTEMS, Pipeline, commit
 
+pytestmark = pytest.mark.slow
 HAPROOF = """#!/bin/sh
 . "$(dirname "$0")/settings"
 call="$1 $(cat edition)"

@@ -11,6 +11,7 @@ from haproof.commands.night import app
 from nightly import NightError
 from nightly.memory import find_file
 
+pytestmark = pytest.mark.slow
 FAILED, REPAIRED = "haproof lab: 1 failed", "haproof lab: 1 repaired"
 
 

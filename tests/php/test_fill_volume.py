@@ -16,6 +16,7 @@ from common.poll import poll
 from lab.mirror.recipes.wordpress import SOURCES
 from provisioning.php import FOLDER, read_files
 
+pytestmark = pytest.mark.slow
 REPLICAS = 3
 PHRASES = 8  # keys and salts of wp-config.php
 

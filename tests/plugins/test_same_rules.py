@@ -86,6 +86,7 @@ def test_limit_of_columns(adapt_in_php, count: int) -> None:
     assert_same_result(adapt_in_php, f"({', '.join(f'c{number} int' for number in range(count))})")
 
 
+@pytest.mark.slow
 @settings(max_examples=300, derandomize=True)
 @given(definition=tables())
 def test_generated_tables(adapt_in_php, definition: str) -> None:

@@ -21,6 +21,7 @@ def tls(tmp_path_factory):
     return context
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("api", "etcd", "passes"),
     [

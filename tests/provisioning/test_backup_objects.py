@@ -25,9 +25,12 @@ from provisioning.nodes.texts import render
 from tests.support.live_site import run_process
 from tests.support.restic import create_repository
 
-pytestmark = pytest.mark.skipif(
-    not (shutil.which("restic") and os.path.exists("/usr/sbin/mariadbd")), reason="needs restic and MariaDB"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not (shutil.which("restic") and os.path.exists("/usr/sbin/mariadbd")), reason="needs restic and MariaDB"
+    ),
+]
 NAMES, ACCOUNT = ("sql01", "sql02"), "'site'@'%'"
 # Both stand in for MySQL's programs. The address of a node is its name, and `serving` has the virtual address.
 CLIENT = """#!/bin/bash

@@ -54,7 +54,7 @@ from provisioning.php import create_copy_script, extra_configuration, read_files
 from tests.support.memory_target import BuildKilled, FakeShell, MemoryTarget, SavedSite, build
 from tests.support.restic import create_repository
 
-pytestmark = pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")]
 HOST = "0123456789ab"
 DUMP = "#!/bin/sh\necho 'CREATE TABLE wp_posts;'\n"
 COMPLETED = "echo \"-- Dump completed on $(date -d '{}' '+%Y-%m-%d %H:%M:%S')\"\n"

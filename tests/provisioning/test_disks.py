@@ -83,6 +83,7 @@ def test_interrupted_copy_starts_again(disk: DataDisk) -> None:
     assert disk.check("cat log/before") == "older"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["dd if=/dev/urandom of=disk bs=4096 count=1 conv=notrunc", "mkswap disk"])
 def test_used_disk_is_never_formatted(disk: DataDisk, damage: str) -> None:
     disk.check("echo precious > log/after")

@@ -511,6 +511,7 @@ def test_interrupted_first_build_asks_to_patch_only_a_finished_site(restored, un
     assert ask.called == asks
 
 
+@pytest.mark.slow
 @settings(max_examples=1500)
 @given(
     st.lists(st.sampled_from(sorted(EDITS)), min_size=1, max_size=3, unique=True).map(tuple),

@@ -42,6 +42,7 @@ from tests.support.fake_driver import FakeDriver
 from tests.support.lab_client import SECRET, LabClient
 from tests.support.neighbour import write_neighbour
 
+pytestmark = pytest.mark.slow
 PUBLIC_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIExample"
 IMAGE = "debian-12-genericcloud-amd64.raw"
 

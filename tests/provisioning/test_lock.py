@@ -26,6 +26,7 @@ from provisioning.target.identity import format_identity, identify_target, parse
 from provisioning.target.lock import EXPIRY_S, PREFIX, read_holder
 from tests.provisioning.test_first_build import Site, site
 
+pytestmark = pytest.mark.slow
 __all__ = ["site"]  # a fixture
 OpenAs = Callable[[str], Session]
 NOTE = "Ask Ann before you switch this off."

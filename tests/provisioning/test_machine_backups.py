@@ -24,6 +24,7 @@ from provisioning.removal import _backup_job
 from steps.machine_backups import list_saved_vms
 from tests.support.lab_client import SECRET, LabClient
 
+pytestmark = pytest.mark.slow
 STORAGE, VMID = "backup", 210
 JOBS = "/cluster/backup"
 

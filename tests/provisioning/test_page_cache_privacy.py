@@ -78,6 +78,7 @@ def draw_value(rng, name):
     return rng.choice(["", "text/html,", "_ga=", "a/b (c; "]) + mark + rng.choice(["", " <&\"'>", ";q=0.5"]), mark
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_visitor_gets_a_header_of_another(site, template, seed):
     """Each round has one page, which prints one header. The copy comes from a first fetch, or from a later one."""

@@ -11,6 +11,7 @@ from provisioning.page_cache.layout import CHECK_PATH, URL_HEADER
 from provisioning.page_cache.withdraw import EVERYTHING, create_ban, create_pattern
 from tests.support.varnish import DEAD, SHORT, TOO_OLD, WORDPRESS, bypassed, count, reply, run_script, visit
 
+pytestmark = pytest.mark.slow
 LOGIN = "Cookie: wordpress_logged_in_ab=editor"
 CLOSES = "rxreq"  # WordPress has got the request, and its replica dies
 CUT_OFF = 'rxreq\ntxresp -nolen -hdr "Content-Length: 100"\nsend "<html>"'

@@ -171,6 +171,7 @@ def test_firewall_blocks_a_visitor_on_all_that_is_not_stored(site):
     assert read_texts(site, OUTSIDE, OFFICE) == ["public"] * 2  # their visit has not stored the firewall's page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [429, 503])
 def test_blocked_neutral_address_freezes_no_page_and_leaves_its_copy_for_an_outage(short_site, status):
     site = short_site
@@ -223,6 +224,7 @@ def test_block_that_follows_an_outage_freezes_no_page(short_site):
 # Vary
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", ["CF-IPCountry", "Accept-Language", "User-Agent", "Accept"])
 def test_each_value_has_a_copy_that_is_made_from_that_value_alone(short_site, header):
     site = short_site
@@ -264,6 +266,7 @@ def test_variant_may_vary_by_more(short_site):
     assert read_texts(short_site, *visitors) == ["CH fr 2", "CH de 2", "DE 2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", ["X-Currency", "X-Forwarded-For", "Referer", "CF-IPCity", "Sec-CH-UA-Platform"])
 def test_visitor_with_any_other_varied_header_gets_their_own_page_and_in_an_outage_the_default(short_site, header):
     def wordpress(request):

@@ -209,6 +209,7 @@ def test_plan_lists_missing_secrets(tmp_path: Path) -> None:
     assert "HAPROOF_PVE_TOKEN is not set; set it to the secret" in result.stderr
 
 
+@pytest.mark.slow
 def test_unknown_provider_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "other.toml"
     path.write_text(find_environment("lab").read_text().replace('provider = "lab"', 'provider = "nobody"'))

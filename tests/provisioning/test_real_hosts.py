@@ -17,6 +17,7 @@ from provisioning.bringup import create_actions
 from provisioning.build import run_actions
 from tests.support.hosts import serve_site
 
+pytestmark = pytest.mark.slow
 DOCS = Path(__file__).parents[2] / "docs"
 OWN_SERVERS = {"cluster": {"nameservers": ["192.0.2.53"]}, "database": {"nameservers": ["192.0.2.53"]}}
 

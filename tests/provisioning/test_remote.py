@@ -22,7 +22,7 @@ from tests.provisioning.test_package_keys import UNLIMITED
 from tests.support.hosts import serve_site
 from tests.support.web_files import serve_files
 
-pytestmark = pytest.mark.skipif(not shutil.which("gpg"), reason="needs GnuPG")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("gpg"), reason="needs GnuPG")]
 VERSIONS = {"Kubernetes": "1.36.7-1.1", "containerd": "2.3.1-1~debian.13"}
 INDEX = "".join(
     f"Package: {name}\nVersion: {VERSIONS.get(source, '1')}\n\n"

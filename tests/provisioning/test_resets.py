@@ -10,7 +10,7 @@ import pytest
 from common.poll import poll
 from provisioning.page_cache import resets
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root for network namespaces")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(os.geteuid() != 0, reason="needs root for network namespaces")]
 ADDRESSES = {"cache": "192.0.2.1", "peer": "192.0.2.2", "worker": "192.0.2.3", "visitor": "192.0.2.4"}
 VIP, NODE_PORT = "192.0.2.100", 30080
 SERVE = "import socket, sys; s = socket.create_server(('', int(sys.argv[1]))); print(flush=True); sys.stdin.read()"

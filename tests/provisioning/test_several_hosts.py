@@ -17,6 +17,7 @@ from provisioning.target.disks import parse_storages
 from steps import hosts as steps
 from tests.support.hosts import load_cluster, put_on, serve_site
 
+pytestmark = pytest.mark.slow
 FILE_SERVER, DATA_NODE = 240, 211
 
 

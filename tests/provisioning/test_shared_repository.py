@@ -29,7 +29,7 @@ from provisioning.backup.restore import list_backups, restore_files
 from provisioning.backup.settings import DONE, DUMP, FOLDER, RESTIC, create_backup_files
 from tests.support.restic import create_repository
 
-pytestmark = pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")]
 MACHINE = ("unshare", "--user", "--map-root-user", "--uts", "--pid", "--fork", "--kill-child")
 PASSWORD, TIMEOUT_S = "for this case", 300
 # The script that earlier versions have installed.

@@ -63,6 +63,7 @@ def test_unit_fails_on_refused_rules_unless_the_hook_is_unknown(key, hook, rules
     assert subprocess.run([*ONLY_LOOPBACK, *command], check=False).returncode == code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pool", ["192.0.2.100-192.0.2.110", "192.0.2.100-192.0.2.100"])
 def test_speaker_announces_only_when_it_has_found_its_peers(pool):
     rules = render("speaker.nft.j2", table=TABLE, interfaces=["lo"], port=SPEAKER_PORT, pool=pool)

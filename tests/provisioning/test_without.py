@@ -15,6 +15,7 @@ from lab.daemon.doctor import find_problems
 from lab.daemon.supervisor import ensure_ssh_key
 from tests.lab.test_lab_doctor import SUITABLE_HOST
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 NOBODY_UID = 65534
 # Runs a command with a file system of 64 KiB, which is mounted for that process only.

@@ -129,6 +129,7 @@ def test_commands_that_need_a_clone_say_so(page: Path) -> None:
     assert [" ".join([one.program, *one.arguments]) for one in commands if one.program != "haproof"] == []
 
 
+@pytest.mark.slow
 def test_documented_pytest_options_and_markers_exist() -> None:
     known = set(re.findall(r"(?<![\w-])--?[a-zA-Z][a-z-]*", commands_page.read_pytest_help()))
     to_pytest = [row for row in list_commands("haproof") if row[1].arguments[:1] in (("certify",), ("check",))]

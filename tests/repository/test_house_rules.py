@@ -71,6 +71,7 @@ def list_errors(rule: Rule, source: str) -> list[str]:
 # Rules for modules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rule", "folders"), RULES, ids=lambda value: getattr(value, "__name__", ""))
 def test_modules_obey_the_rule(rule: Rule, folders: Sequence[str]) -> None:
     modules = parse_modules(*folders)

@@ -198,6 +198,7 @@ def test_certification_writes_its_outages_and_the_latest_is_shown(checkout):
     assert "| `ha` | no complete run |" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("writes", "cell"), [("1 post lost", "; 1 post lost"), ("", ""), (None, "; lost writes not recorded")]
 )
@@ -207,6 +208,7 @@ def test_lost_writes_stand_beside_the_outage(checkout, writes, cell):
     assert f"| site down 60 s{cell} |" in render_pages(checkout)[checkout / PAGE]
 
 
+@pytest.mark.slow
 def test_cached_pages_have_a_table_with_only_the_designs_that_cache(checkout):
     lab = read_certification(write_certificate(checkout))
     add_result(checkout, lab)
@@ -336,6 +338,7 @@ def test_part_is_due_unless_its_last_run_passed_with_known_code(checkout):
         assert why in list_due(checkout)["volumes"]
 
 
+@pytest.mark.slow
 def test_trace_has_what_child_processes_and_steps_of_pytest_have_run(checkout):
     test = "tests/repository/test_suites.py"
     child = "from common import grouping, version; import os; grouping.group_pairs([]); os.kill(os.getpid(), 9)"
@@ -387,6 +390,7 @@ def test_tier_goes_on_after_a_failure_and_fails(monkeypatch):
     assert names == ["first", "second"]
 
 
+@pytest.mark.slow
 def test_kept_records_must_get_their_verdicts_again(tmp_path, capsys):
     assert records.main(tmp_path) == 1
     write_run(tmp_path)

@@ -104,6 +104,7 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path
 
 
+@pytest.mark.slow
 def test_forked_pytest_preloads_libraries_and_no_project_module(checkout: Path) -> None:
     for expression, code, summary in (("imported", 0, "1 passed"), ("nothing", 5, "2 deselected")):
         output = checkout / "output"
@@ -113,6 +114,7 @@ def test_forked_pytest_preloads_libraries_and_no_project_module(checkout: Path) 
         assert summary in output.read_text()
 
 
+@pytest.mark.slow
 def test_forked_pytest_is_killed_after_the_timeout(checkout: Path) -> None:
     timeout_s = 15  # long enough for pytest to start on a busy machine
     with pytest.raises(forked.PytestTimeout, match="did not exit within 15 s"):

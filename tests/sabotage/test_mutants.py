@@ -13,6 +13,7 @@ from tests.benchmarks.ruler import OkHandler
 from tests.support.served import run_server
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "sees_outage"), [("chaos.record.probe", True), ("tests.sabotage.mutants.cached_page", False)]
 )

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.unfinished_run import PassedTests
 
+pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[2]
 TESTS = """
 from pathlib import Path

@@ -24,6 +24,7 @@ from steps.site import pins, public_host
 from tests.support.live_edge import live_edge
 from tests.support.live_imap import live_imap
 
+pytestmark = pytest.mark.slow
 ADMIN = "editor@example.org"
 
 

@@ -300,6 +300,7 @@ def collect_test_names(*arguments: str) -> list[str]:
     return [line.partition("::")[2] for line in lines if "::" in line]
 
 
+@pytest.mark.slow
 def test_pytest_selects_all_scenarios_and_runs_disruptive_ones_last() -> None:
     names, disruptive, drills = (
         collect_test_names(),
@@ -319,6 +320,7 @@ def test_pytest_selects_all_scenarios_and_runs_disruptive_ones_last() -> None:
     assert set(names[-len(drills) - len(disruptive) : -len(drills)]) == set(disruptive)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("env", ["lab", "cached", "nas"])
 def test_certificate_waits_only_for_scenarios_that_its_run_has(env, pytestconfig) -> None:
     """One that no run of the design collects would leave its promise untested in every certification."""
@@ -328,12 +330,14 @@ def test_certificate_waits_only_for_scenarios_that_its_run_has(env, pytestconfig
     assert any(record.feature == "features/nas.feature" for record in records) == (env == "nas")
 
 
+@pytest.mark.slow
 def test_acceptance_scenarios_need_no_permission() -> None:
     names = collect_test_names("--no-build", "-m", "acceptance")
     assert names
     assert not set(names) & set(collect_test_names("-m", "disruptive or drill or power_cut or build_check"))
 
 
+@pytest.mark.slow
 def test_drills_are_selected_by_seed() -> None:
     arguments = ("--chaos", "lab", "-m", "drill and short", "--drills", "3", "--seed")
     selections = [collect_test_names(*arguments, seed) for seed in ("1", "1", "2")]
@@ -349,6 +353,7 @@ def test_every_drill_belongs_to_scenario() -> None:
         assert f'DRILLS["{drill.name}"]' in steps_source if drill.own_step else drill.when in step_names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [[], ["--plan"]])
 def test_unknown_environment_is_reported(arguments: list[str]) -> None:
     result = run_pytest("--env", "nosuch", *arguments)
