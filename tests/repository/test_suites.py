@@ -17,6 +17,7 @@ from certificate.record import Record
 from certificate.verdict import Outcome
 from certificate.versions import read_software_version
 from common.verdict import Gap, Verdict
+from common.version import read_release
 from results.drill_verdict import DrillVerdict
 from tests.sabotage.test_unfinished_run import commit
 from tests.suites import __main__ as command
@@ -32,6 +33,7 @@ from tests.suites.trace import Trace
 from tests.support.certified import write_run
 
 ROOT = Path(__file__).parents[2]
+RELEASE = read_release(ROOT)
 FIRST = Part("first", 1, "", (Step("one {SEED}"),))
 SECOND = Part("second", 1, "", (Step("build"), Step("drill")))
 WHOLE = [DELETE.command, "one 7", "build", "drill"]
@@ -48,6 +50,7 @@ def checkout(tmp_path, monkeypatch):
     for page in (README, PAGE, LOG):
         (root / page).parent.mkdir(parents=True, exist_ok=True)
         (root / page).write_text("<!-- generated results -->\n<!-- end of generated results -->\n")
+    (root / "pyproject.toml").write_text(f'project.version = "{RELEASE}"')
     (root / ".gitignore").write_text("out\n")
     subprocess.run(["git", "init", "-q"], cwd=root, check=True)
     commit(root)
@@ -72,10 +75,12 @@ def list_verdicts(root):
     return [(result.name, result.verdict, result.failures) for result in read_results(root)]
 
 
-def write_certificate(root, **changes):
+def write_certificate(root, release=RELEASE, **changes):
     folder = root / "out/lab/run"
     folder.mkdir(parents=True)
-    (folder / "certificate.json").write_text(write_run(folder).model_copy(update=changes).model_dump_json())
+    record = write_run(folder)
+    changes["software"] = record.software.model_copy(update={"release": release})
+    (folder / "certificate.json").write_text(record.model_copy(update=changes).model_dump_json())
     sign(folder, ensure_own_key())
     folder.with_name("latest").symlink_to("run")
     return folder
@@ -209,6 +214,11 @@ def test_lost_writes_stand_beside_the_outage(checkout, writes, cell):
 
 
 @pytest.mark.slow
+def test_owners_see_no_verdict_of_another_release(checkout):
+    add_result(checkout, read_certification(write_certificate(checkout, "0.2.0")))
+    assert "| `lab` | no complete run |" in render_pages(checkout)[checkout / PAGE]
+
+
 def test_cached_pages_have_a_table_with_only_the_designs_that_cache(checkout):
     lab = read_certification(write_certificate(checkout))
     add_result(checkout, lab)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from chaos.drills import DRILLS
+from common.version import read_release
 from tests.suites.due import Changes
 from tests.suites.results import Outage, Result, read_latest
 from tests.suites.table import DESIGNS, PARTS
@@ -23,7 +24,9 @@ README_DRILLS = {
 
 def render_pages(root: Path) -> dict[Path, str]:
     """Return the text that each page must have."""
-    certifications, changes = read_latest(root, "certification"), Changes(root)
+    release, changes = read_release(root), Changes(root)
+    # Another release has other rules, so its verdicts would mislead owners.
+    certifications = {name: run for name, run in read_latest(root, "certification").items() if run.release == release}
     tables = {
         README: _render_headlines(certifications, changes),
         PAGE: _render_runs("design", DESIGNS, certifications, changes)

@@ -53,6 +53,7 @@ class Result(BaseModel):
     verdict: str
     minutes: int
     failures: int = 0
+    release: str = ""  # of a certification
     outages: Mapping[str, Outage] = {}
 
     @property
@@ -110,6 +111,7 @@ def read_certification(folder: Path) -> Result:
         changed=record.software.changed,
         ended=record.ended,
         computer=describe_computer(),
+        release=record.software.release,
         verdict=record.outcome.value,
         minutes=round((record.ended - record.began).total_seconds() / 60),
         outages={name: _describe(drills[name]) for name, drill in DRILLS.items() if drill.core and name in drills},
