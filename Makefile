@@ -13,6 +13,8 @@ NEEDS_NOTHING := not lab and $(USUAL)
 AT_ONCE := -n $(shell echo $$(($$(nproc) + 1))) --dist worksteal
 RUN_LONG = $(RUN)/python -m tests.suites run --seed $(SEED) --site "$(SITE)" --plugins "$(PLUGINS)" $(if $(RESTART),--restart) $(if $(KEEP),--keep)
 export PATH := $(PATH):/usr/sbin:/sbin:$(CURDIR)/$(VENV)/bin
+# Tests start hundreds of Python processes, and each would compile the clone's modules again.
+unexport PYTHONDONTWRITEBYTECODE
 # As root, in a network namespace without other interfaces: then the programs that tests start reach nothing either.
 ONLY_LOOPBACK := $(if $(filter 0,$(shell id -u)),unshare --net sh -c 'ip link set lo up && exec "$$@"' -)
 SUDO := $(shell [ "$$(id -u)" = 0 ] || echo sudo)
@@ -57,7 +59,8 @@ drills ruler faults edits hosts upgrades neighbours rebuild vm emulation owner o
 
 unit: setup ## quick tests that need neither root nor a target. SLOW=1: also those with real servers and timers
 	@# The real scheduler comes from the lab's mirror.
-	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)$(if $(SLOW),, and not slow)" $(AT_ONCE) --ignore tests/existing/test_real_scheduler.py
+	$(RUN)/pytest tests -m "$(NEEDS_NOTHING)$(if $(SLOW),, and not slow)" $(if $(SLOW),$(AT_ONCE),-n $$(nproc) --dist worksteal) \
+		--ignore tests/existing/test_real_scheduler.py
 
 check: setup ## lint, imports and types
 	git ls-files -z '*.sh' | xargs -0 shellcheck

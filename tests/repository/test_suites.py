@@ -351,7 +351,7 @@ def test_part_is_due_unless_its_last_run_passed_with_known_code(checkout):
 @pytest.mark.slow
 def test_trace_has_what_child_processes_and_steps_of_pytest_have_run(checkout):
     test = "tests/repository/test_suites.py"
-    child = "from common import grouping, version; import os; grouping.group_pairs([]); os.kill(os.getpid(), 9)"
+    child = "from common import grouping, page_cache; import os; grouping.group_pairs([]); os.kill(os.getpid(), 9)"
     steps = (
         Step(f"python -c \"import subprocess, sys; subprocess.run([sys.executable, '-c', {child!r}])\""),
         Step(f"pytest --noconftest -p no:cacheprovider -p no:bdd -q {test}::test_suites_name_parts"),
@@ -365,7 +365,7 @@ def test_trace_has_what_child_processes_and_steps_of_pytest_have_run(checkout):
     assert Trace.read(checkout, "ruler") is None  # its lab was built without a trace
     trace = Trace.read(checkout, "home")
     assert {"common/grouping.py", test} <= set(trace.executed)
-    assert {"common/version.py", "tests/suites/records.py"} <= set(trace.imported)
+    assert {"common/page_cache.py", "tests/suites/records.py"} <= set(trace.imported)
 
 
 NO_FOLDERS = {"SEED": "1", "SITE": "", "PLUGINS": ""}
