@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -168,6 +168,7 @@ class DrillEngine(ABC, Generic[Data]):
     _record: DrillRecord = field(init=False)
     _injector: Injector = field(init=False)
     _traffic: Traffic = field(init=False)
+    _shopping: RecorderProcess | None = field(default=None, init=False)  # the process with shoppers
     _recovery: Budget = field(default=NO_OUTAGE, init=False)
     _local_doubt: str = field(default="", init=False)
 
@@ -254,12 +255,13 @@ class DrillEngine(ABC, Generic[Data]):
             # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
             with self._monitor.recording_pressure(), exit_stack.pop_all() as running:
                 shoppers = self._open_shop(drill_data)
+                self._shopping = processes["writes"] if shoppers else None
                 if write_plan:
                     processes["writes"].send_plan(write_plan.model_copy(update={"shoppers": shoppers}))
                 processes["probes"].send_plan(probe_plan)
                 running.enter_context(self._monitor.running())
                 running.callback(self._heal)  # on exit, faults are undone before the recorders stop
-                self._traffic = Traffic(tails, record, judged_s, self._monitor.wait, shoppers)
+                self._traffic = Traffic(tails, record, judged_s, self._monitor.wait)
                 self._traffic.await_first_results(intervals_s)
                 self._traffic.await_steady()
                 self._run_rounds(rounds)
@@ -461,7 +463,8 @@ class DrillEngine(ABC, Generic[Data]):
 
     def _inject(self, fault: PlannedFault) -> float | None:
         """Returns when the fault started, if the drill had to wait for the start."""
-        started_s = self._injector.inject(fault)
+        with self._shopping.announce_injection() if self._shopping else nullcontext():
+            started_s = self._injector.inject(fault)
         if fault.kind.name in SILENCING_FAULTS:
             self._monitor.check_effect()
         if self.observe:

@@ -12,7 +12,6 @@ from chaos.record.history import (
     ProbeResult,
     WriteResult,
 )
-from chaos.record.shoppers import Shoppers
 from chaos.record.tail import Tail
 from chaos.record.writer import DrillRecord
 from common.poll import DeadlineExceeded, NotYet, poll
@@ -40,7 +39,6 @@ class Traffic:
     record: DrillRecord
     intervals_s: Mapping[str, float]
     wait: Callable[[float], None]
-    shoppers: Shoppers | None
     steady_until_s: float | None = None
     _slow_s: Mapping[str, float] = field(default_factory=dict)
     _results: list[ProbeResult | WriteResult] = field(default_factory=list)
@@ -107,10 +105,6 @@ class Traffic:
             poll("every service", recovered, timeout_s=AFTERWARDS_MAX_S, interval_s=STEADY_CHECK_INTERVAL_S)
 
     def _start_check(self) -> float:
-        """Returns the end of the time to check, where the next phase starts.
-
-        A fault may follow the check. The fault must meet an order that has just begun, however seldom shoppers come.
-        """
-        self.wait(self.shoppers.get_time_to_order_s() if self.shoppers else 0.0)
+        """Returns the end of the time to check, where the next phase starts."""
         self.steady_until_s = time.monotonic() - WRITTEN_WITHIN_S
         return self.steady_until_s

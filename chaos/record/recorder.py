@@ -31,6 +31,7 @@ class RecorderFailed(Exception):
 
 
 CHECKOUT = Path(__file__).resolve().parents[2]
+INJECTION_BEGINS, INJECTION_ENDS = signal.SIGUSR1, signal.SIGUSR2  # only the writing process handles these
 END_TIMEOUT_S = 240.0  # a process that uploads files may wait for the file server's boot and its grace period
 
 
@@ -91,6 +92,15 @@ class RecorderProcess:
             self.process.stdin.flush()
         except BrokenPipeError as error:
             raise RecorderFailed(f"{self.module} exited before it started its work; see its error above") from error
+
+    @contextmanager
+    def announce_injection(self) -> Iterator[None]:
+        """Tell the process that a fault is injected in this block."""
+        self.process.send_signal(INJECTION_BEGINS)
+        try:
+            yield
+        finally:
+            self.process.send_signal(INJECTION_ENDS)
 
     def request_stop(self) -> None:
         """Tell it to stop, without waiting for it."""

@@ -21,7 +21,7 @@ from results.timers import EDITOR_TIMEOUT_S
 
 SHOPPERS = 3
 ORDER_INTERVAL_S, RETRY_AFTER_S = 6.0, 1.0
-ORDER_BEGUN_S = 0.05  # after a shopper's turn
+INJECTION_MAX_S = 20.0  # a longer injection, such as a migration, gets only the orders of the others
 WARM_UP_ORDERS, WARM_UP_MAX_S = 12, 60.0
 MAIL_DOMAIN = "example.org"  # it accepts no mail (RFC 7505)
 
@@ -76,9 +76,25 @@ class Shoppers(BaseModel):
                 due_s = order.ended_s + (first_s - order.ended_s) % self.interval_s
             wants_scarce = bool(order.error) and not is_sold_out
 
-    def get_time_to_order_s(self) -> float:
-        """The time until the next order has begun. Turns follow the monotonic clock, which all processes share."""
-        return (ORDER_BEGUN_S - time.monotonic()) % (self.interval_s / SHOPPERS)
+    def meet_faults(
+        self, is_injecting: threading.Event, record: Callable[[WriteResult], None], stop: threading.Event
+    ) -> None:
+        """Order without a pause while a fault is injected, and after an error until an order is confirmed.
+
+        A management controller cuts the power seconds after the request. So only this shopper surely meets the fault.
+        """
+        while not stop.is_set():
+            if not is_injecting.wait(RETRY_AFTER_S):
+                continue
+            until_s = time.monotonic() + INJECTION_MAX_S
+            while True:
+                order, _ = self._order(f"shopper {SHOPPERS + 1}", time.monotonic(), is_scarce=False)
+                record(order)
+                has_met = not order.error and (not is_injecting.is_set() or order.ended_s > until_s)
+                if has_met or stop.wait(RETRY_AFTER_S if order.error else 0.0):
+                    break
+            if order.ended_s > until_s:
+                is_injecting.clear()
 
     def try_order(self) -> str:
         """Why the shop takes no order even now; empty if it has taken one."""

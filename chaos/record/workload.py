@@ -6,6 +6,7 @@ that input, or SIGTERM, stops it. Each write is recorded, whether it was acknowl
 
 import hashlib
 import secrets
+import signal
 import sys
 import threading
 import time
@@ -21,7 +22,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr
 
 from chaos.record.editor_ports import use_editor_ports
 from chaos.record.history import EventWriter, WriteResult
-from chaos.record.recorder import run_recorder
+from chaos.record.recorder import INJECTION_BEGINS, INJECTION_ENDS, run_recorder
 from chaos.record.saving import RowSaver
 from chaos.record.shoppers import SHOPPERS, Shoppers
 from chaos.record.sql import SiteDatabase
@@ -252,6 +253,9 @@ def _run_together(tasks: Sequence[Callable[[threading.Event], None]], stop: thre
 
 def main() -> int:
     """Read the plan, and write until the drill stops this process."""
+    is_injecting = threading.Event()
+    signal.signal(INJECTION_BEGINS, lambda *_: is_injecting.set())
+    signal.signal(INJECTION_ENDS, lambda *_: is_injecting.clear())
 
     def work(plan: WritePlan, event_writer: EventWriter, stop: threading.Event) -> None:
         for writer in plan.writers:
@@ -261,6 +265,7 @@ def main() -> int:
         tasks = [partial(task, plan.editor.find_last_client, event_writer.record) for task in updates]
         if plan.shoppers:
             tasks += [partial(plan.shoppers.shop, number, event_writer.record) for number in range(SHOPPERS)]
+            tasks.append(partial(plan.shoppers.meet_faults, is_injecting, event_writer.record))
         writers = (*plan.writers, *plan.at_sql_nodes)
         savers = [writer.attach_saver() for writer in writers if plan.awaits_disk and isinstance(writer, RowWriter)]
         tasks += [partial(saver.run, event_writer.record) for saver in savers]

@@ -114,8 +114,36 @@ def test_shoppers_take_turns_again_after_an_outage(monkeypatch):
         clock.now_s = 100.0
         plan.shop(number, orders.append, SimpleNamespace(wait=wait))
     assert sorted(one.intended_s for one in orders) == [*range(100, 112, 2), *range(116, 132, 2)]
-    clock.now_s = 100.5
-    assert plan.get_time_to_order_s() == pytest.approx(1.55)
+
+
+@pytest.mark.parametrize(
+    ("injected_s", "failing_s", "expected"),
+    [
+        (1, (0, 0), [0]),
+        (5, (0, 0), [0, 2, 4]),
+        (5, (3, 9), [0, 2, 5, 8]),  # the power goes late, and the shopper tries again after each error
+        (900, (0, 0), [*range(0, 22, 2)]),
+    ],
+)
+def test_an_order_is_under_way_whenever_an_injection_takes_effect(monkeypatch, injected_s, failing_s, expected):
+    clock, is_injecting, orders = SimpleNamespace(now_s=0), threading.Event(), []
+
+    def wait(seconds):
+        clock.now_s += seconds
+
+    def order(_, shopper, due_s, *, is_scarce):
+        wait(2)
+        if clock.now_s >= injected_s:
+            is_injecting.clear()
+        error = "503" if failing_s[0] < clock.now_s < failing_s[1] else ""
+        return SimpleNamespace(intended_s=due_s, ended_s=clock.now_s, error=error), False
+
+    monkeypatch.setattr("chaos.record.shoppers.time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(Shoppers, "_order", order)
+    is_injecting.set()
+    plan = Shoppers(url="", checkout="", product=1, scarce_product=2, address={}, prefix="")
+    plan.meet_faults(is_injecting, orders.append, SimpleNamespace(wait=wait, is_set=lambda: not is_injecting.is_set()))
+    assert [one.intended_s for one in orders] == expected
 
 
 def test_shopper_tries_again_and_takes_another_product_when_one_is_sold_out():
