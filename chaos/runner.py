@@ -254,10 +254,8 @@ class DrillEngine(ABC, Generic[Data]):
             self._create_write_targets(drill_data)
             # Takes over the recording processes from `exit_stack`: they stop at the end of this block.
             with self._monitor.recording_pressure(), exit_stack.pop_all() as running:
-                shoppers = self._open_shop(drill_data)
-                self._shopping = processes["writes"] if shoppers else None
                 if write_plan:
-                    processes["writes"].send_plan(write_plan.model_copy(update={"shoppers": shoppers}))
+                    self._start_writes(processes["writes"], write_plan, drill_data)
                 processes["probes"].send_plan(probe_plan)
                 running.enter_context(self._monitor.running())
                 running.callback(self._heal)  # on exit, faults are undone before the recorders stop
@@ -276,6 +274,11 @@ class DrillEngine(ABC, Generic[Data]):
             self._heal()  # a second attempt, if the first one failed or was interrupted
             record.events.close()
         self._delete_written_data(drill_data)
+
+    def _start_writes(self, process: RecorderProcess, plan: WritePlan, drill_data: Data) -> None:
+        shoppers = self._open_shop(drill_data)
+        process.send_plan(plan.model_copy(update={"shoppers": shoppers}))
+        self._shopping = process if shoppers else None
 
     def _record_plan(self, roles: RoleSnapshot, intervals_s: dict[str, float]) -> None:
         self._record.events.record(
