@@ -34,7 +34,7 @@ CORES_OF_ROLE = {
 CORES_OF_DRILL = 0.08  # haproof and the lab's emulations
 CORES_OF_PAGE_CACHE = 0.15  # the caches, and the probes that read from them
 CORES_OF_HOST = 0.09  # of several: its emulation, and the drills that take all its machines down
-CORES_OF_TEST_SHOP = 1.0  # its orders, and WooCommerce in each other request
+CORES_OF_TEST_SHOP = 0.3  # 0.2 in its records, and a margin: a shop does not recover once it has filled the cores
 BUSY_MAX = 0.85  # the rest is for machines that boot, and for the requests that waited during an outage
 
 
