@@ -31,6 +31,11 @@ def measure_impact(history: History, result: DrillResult, *, until_s: float = ma
         tuple(dict.fromkeys(name for fault in faults for name in fault.targets))
         for faults, _ in group_rounds(result.faults)
     ]
+    # Over all rounds, the address's errors in one round can hide that pages were down in another.
+    for of_round in measure_rounds(history, result) if len(groups) > 1 else ():
+        for way, loss in {"public": of_round.public, "inside": of_round.inside}.items():
+            if loss and (whole := losses[way]) and loss.down_s > whole.down_s:
+                losses[way] = loss
     largest = max(groups, key=len, default=())
     component = name_component(largest, history.header.roles)
     machines = tuple(dict.fromkeys(name for group in groups for name in group))
