@@ -10,6 +10,7 @@ from chaos.evaluation.visitors import measure_impact, measure_rounds
 from common.verdict import Verdict
 from tests.chaos.test_chaos_judgement import budget, history, power_cut, probes
 from tests.chaos.test_chaos_visitors import ROLES
+from tests.support.drill_records import Loss, create_record
 
 FIRST, SECOND, SECOND_AT_S = "srvdbm-mgm01", "srvdbm01", 22.0
 
@@ -76,3 +77,12 @@ def test_timeline_names_a_late_fault_on_its_left(at_s, is_left):
     record = history(power_cut(at_s, at_s + 1), probes("vip", None))
     (label,) = re.findall(rf"<text[^>]*>power cut: {SECOND}", render_svg(record, evaluate_record(record)))
     assert ('text-anchor="end"' in label) is is_left
+
+
+def test_errors_of_one_round_do_not_hide_that_the_site_was_down_in_another():
+    errors = Loss(("public",), 0.2, 6, (1, 2), number=0)
+    record = create_record("hypervisor-lost", [errors, Loss(("page/public",), 0.2, 7, number=2)], "nas")
+    result = evaluate_record(record)
+    first, _, last = measure_rounds(record, result)
+    assert (first.worst.kind, last.worst.kind) == ("partial", "down")
+    assert measure_impact(record, result).worst == last.worst
