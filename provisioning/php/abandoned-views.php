@@ -22,7 +22,7 @@ const PAGES = '/dev/shm/haproof-pages'; // a hash table of digests; a page takes
 const DIGEST_BYTES = 8;
 const CALM = '/dev/shm/haproof-calm'; // its time is when a request last found no queue
 const LONG_WAIT_S = 1;
-const PORT = '0050';
+const SOCKET_ROW = '/: \w+:0050 \S+ (?<state>\w\w) \w+:(?<queue>\w+)(?: +\S+){4} (?<inode>[1-9]\d*) /'; // of port 80
 const ESTABLISHED = '01';
 const LISTENING = '0A';
 
@@ -62,16 +62,20 @@ function remember(string $digest): void
 }
 
 /**
- * The TCP states of the connections from the client's port, and how many connections wait to be accepted.
+ * The TCP states of this process's connections from clients, and how many connections wait to be accepted.
  * The states are null without Apache's listener: the table tells nothing then.
+ *
+ * The inode identifies a connection. Behind a proxy, mod_remoteip can set REMOTE_PORT to 0.
  */
 function read_sockets(): array
 {
+    $own = array_map(fn($descriptor) => @readlink($descriptor), glob('/proc/self/fd/*') ?: []);
     foreach (['tcp6', 'tcp'] as $table) { // a listener of IPv6 also has the connections of IPv4
-        $text = (string) @file_get_contents("/proc/net/$table");
-        if (preg_match('/: \w+:' . PORT . ' \w+:0000 ' . LISTENING . ' \w+:(\w+)/', $text, $listener)) {
-            preg_match_all(sprintf('/: \w+:%s \w+:%04X (\w\w) /', PORT, $_SERVER['REMOTE_PORT']), $text, $rows);
-            return [$rows[1], hexdec($listener[1])];
+        preg_match_all(SOCKET_ROW, (string) @file_get_contents("/proc/net/$table"), $rows, PREG_SET_ORDER);
+        $rows = array_filter($rows, fn($row) => in_array("socket:[{$row['inode']}]", $own, true));
+        $queues = array_column($rows, 'queue', 'state');
+        if (isset($queues[LISTENING])) {
+            return [array_diff(array_column($rows, 'state'), [LISTENING]), hexdec($queues[LISTENING])];
         }
     }
     return [null, 0];

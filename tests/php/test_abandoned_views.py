@@ -93,6 +93,16 @@ def test_only_page_views_are_dropped(site):
     assert set(loaded) - {""} == {"block", *KEPT, "waiting"}
 
 
+def test_visitor_behind_a_proxy_is_dropped_only_after_leaving(site):
+    forwarded = "X-Forwarded-For: 192.0.2.9\r\n"
+    with ExitStack() as stack:
+        with outage(site) as loaded:
+            send("left", headers=forwarded).close()
+            connection = stack.enter_context(send("stayed", headers=forwarded))
+        assert read_status(connection) == 200
+    assert "left" not in loaded
+
+
 def test_view_is_dropped_after_a_reset(site):
     with outage(site) as loaded, send("reset") as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, bytes([1, 0, 0, 0, 0, 0, 0, 0]))
