@@ -1,4 +1,4 @@
-"""Saves what the target logged while a drill's rule was broken: events of Kubernetes, and each machine's journal."""
+"""Saves what the target logged while a drill's rule was broken: events of Kubernetes, and each machine's errors."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
@@ -17,6 +17,7 @@ from results.redaction import Redactor
 
 BEFORE_S, AFTER_S = 15.0, 10.0  # a cause comes before the failure, and may be logged after it
 TIMEOUT_S, LINES_MAX = 30.0, 100
+POD_LOGS = "/var/log/pods"
 # It is no warning when kubelet stops a container, even after failed liveness probes.
 EVENT_SELECTORS = ("type=Warning", "type=Normal,reason=Killing")
 Events = Sequence[Mapping[str, Any]]
@@ -30,18 +31,18 @@ def save_logs(
     `list_events` takes a field selector.
     """
     since_s, until_s = span[0] - BEFORE_S, span[1] + AFTER_S
-    script = read_script(__file__, "journal.sh", round(since_s), round(until_s), LINES_MAX)
+    script = read_script(__file__, "machine_logs.sh", round(since_s), round(until_s), LINES_MAX, POD_LOGS)
 
     def read_events() -> list[str]:
         events = [event for selector in EVENT_SELECTORS for event in list_events(selector)]
         return sorted(select_events(events, since_s, until_s))[:LINES_MAX]
 
-    def read_journal(machine: Machine) -> list[str]:
+    def read_machine(machine: Machine) -> list[str]:
         return session.shell.check(machine, script, timeout_s=TIMEOUT_S).splitlines()
 
     sources: dict[str, Callable[[], Iterable[str]]] = {
         "events of Kubernetes": read_events,
-        **{f"journal of {machine.name}": partial(read_journal, machine) for machine in session.environment.machines},
+        **{f"logs of {machine.name}": partial(read_machine, machine) for machine in session.environment.machines},
     }
     reads = {name: partial(_read_source, source) for name, source in sources.items()}
     redactor, lines = Redactor.of(session.environment), [f"From {_format(since_s)} to {_format(until_s)}"]

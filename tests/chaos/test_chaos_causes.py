@@ -265,13 +265,26 @@ def test_machines_are_sampled_and_a_refused_login_is_not_repeated(monkeypatch, t
     assert logins.read_text() == "\n"
 
 
-def test_logs_have_the_warnings_and_kills_of_that_time_and_no_secret(tmp_path, monkeypatch):
+def test_logs_have_the_warnings_kills_and_http_errors_of_that_time_and_no_secret(tmp_path, monkeypatch):
     (tmp_path / "journalctl").write_text(
         "#!/bin/sh\ncase $* in *warning) ;; *) echo 'failed: password-1234'; echo fine;; esac"
     )
     (tmp_path / "journalctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setattr(logs.Redactor, "of", lambda _: logs.Redactor(["password-1234"]))
+    monkeypatch.setenv("TZ", "EET-2")
+    monkeypatch.setattr(logs, "POD_LOGS", str(tmp_path / "pods"))
+    (container := tmp_path / "pods/site_wordpress-a_1f-2e/wordpress").mkdir(parents=True)
+    for file, time, status in (
+        ("0.log.19700101-020200", "01:00", 503),
+        ("0.log.19700101-020200", "01:50", 503),
+        ("0.log", "02:05", 200),
+        ("0.log", "02:10", 503),
+        ("0.log", "05:00", 500),
+    ):
+        request = rf'"GET /?key=private\" HTTP/1.1" {status} 503 "-" "x HTTP/1.1\" 502 "'
+        with (container / file).open("a") as log:
+            print(f"1970-01-01T02:{time}.5+02:00 stdout F 192.0.2.7 - - [01/Jan/1970] {request}", file=log)
 
     def check(machine, script, **_):
         if machine.name != WORKER:
@@ -300,9 +313,10 @@ def test_logs_have_the_warnings_and_kills_of_that_time_and_no_secret(tmp_path, m
 
     logs.save_logs(SimpleNamespace(environment=load("lab"), shell=Mock(check=check)), list_events, (100, 130), tmp_path)
     text = (tmp_path / LOGS).read_text()
-    assert [line.split()[2] for line in text.splitlines() if " Pod " in line] == ["killed:", "then:"]
-    assert f"== journal of {WORKER}\nfailed: (hidden)\n\n" in text
-    assert "== journal of srv-nfs01\nnot read: Unreachable" in text
+    assert [line.split()[2] for line in text.splitlines() if "Z Pod " in line] == ["killed:", "then:"]
+    responses = "1970-01-01T02:01:50+0200 Pod wordpress-a: HTTP 503, count 2, last at 1970-01-01T02:02:10+0200"
+    assert f"== logs of {WORKER}\nfailed: (hidden)\n{responses}\n\n" in text
+    assert "== logs of srv-nfs01\nnot read: Unreachable" in text
 
 
 @pytest.fixture
