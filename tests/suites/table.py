@@ -211,7 +211,7 @@ _PARTS = (
         100,
         "all drills on lab.toml",
         # Drills alone test no promise completely, and such a run is inconclusive.
-        (Step(f"{CONTINUED} features -m 'acceptance or drill' --chaos lab --drills all"),),
+        (Step(f"{CONTINUED} features -m 'acceptance or drill' --chaos lab --drills all --seed {{SEED}}"),),
     ),
     Part(
         "sabotage-checks",
