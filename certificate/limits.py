@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from certificate.promises import Promise
+from common.text import join_words
 from environments.backup_place import explain_site_device, list_site_devices
 from environments.model import Environment
 from environments.placement import explain_weak_design, list_needed_roles, select_managed
@@ -42,7 +43,7 @@ def list_shared_parts(environment: Environment) -> tuple[str, ...]:
     """What all hosts depend on and no drill cuts off, a sentence each; empty for one host."""
     if not environment.hypervisor.hosts:
         return ()
-    names = " and ".join(machine.name for machine in select_managed(environment))
+    names = join_words([machine.name for machine in select_managed(environment)])
     stops = f"{names} and the backups" if environment.nfs.server else f"{names} and the site"
     storage = f"The shared storage “{environment.hypervisor.shared_storage}”: without it, {stops} stop."
     nas = [f"The NAS at {server}, which has the site's files."] if (server := environment.nfs.server) else []
@@ -57,7 +58,7 @@ def describe_page_cache(environment: Environment) -> str:
     """How a page cache changes the way of visitors, and what P4 is tested at; empty without one."""
     if not environment.page_cache:
         return ""
-    names = " and ".join(machine.name for machine in environment.cache_machines)
+    names = join_words([machine.name for machine in environment.cache_machines])
     return (
         f"Visitors reach the replicas through a page cache on {names}, not through MetalLB. P4 is tested at MetalLB's "
         f"own address, {environment.service_address}. No cached page counts as a response of WordPress."
@@ -106,8 +107,7 @@ def list_irreplaceable(environment: Environment) -> list[str]:
 
 def describe_irreplaceable(names: Sequence[str]) -> str:
     """What the loss of any one of these machines means."""
-    either = " or ".join(filter(None, (", ".join(names[:-1]), names[-1])))
-    return f"without {either}, WordPress is down until it is back"
+    return f"without {join_words(names, 'or')}, WordPress is down until it is back"
 
 
 def _find_availability_limit(environment: Environment) -> Limit:

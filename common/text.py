@@ -20,6 +20,11 @@ def escape_line(text: str, length_max: int = LENGTH_MAX) -> str:
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
 
 
+def join_words(words: Sequence[str], conjunction: str = "and") -> str:
+    """A list as a sentence has it: “a, b and c”."""
+    return f" {conjunction} ".join(filter(None, (", ".join(words[:-1]), *words[-1:])))
+
+
 def limit_list(items: Sequence[str], count_max: int) -> list[str]:
     """At most `count_max` items; if there are more, the last one says how many."""
     if len(items) <= count_max:

@@ -9,6 +9,7 @@ from typing import Any, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_serializer
 
 from common.formats import Versioned
+from common.text import join_words
 from common.verdict import Verdict
 from results.impact import Impact, ReaderImpact, VisitorLoss
 from results.names import WRITE_NAMES
@@ -157,7 +158,7 @@ class DrillVerdict(_Part, Versioned):
     def _count(self, keys: list[str]) -> str:
         counts = {WRITE_NAMES.get(k, k): sum(len(getattr(one, key)) for key in keys) for k, one in self.writes.items()}
         parts = [f"{n} {name.removesuffix('s') if n == 1 else name}" for name, n in counts.items() if n]
-        return " and ".join([", ".join(parts[:-1]), parts[-1]] if parts[1:] else parts)
+        return join_words(parts)
 
 
 def summarize_writes(drills: Iterable[DrillVerdict]) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 
+from common.text import join_words
 from common.verdict import Verdict
 from environments.roles import ROLES
 
@@ -66,7 +67,7 @@ def name_component(machines: Collection[str], roles: Mapping[str, str]) -> str:
             return f"all of {group}" if group == "Kubernetes" else f"the whole {group.lower()}"
     names = [name_role(roles.get(name, "")) for name in machines]
     counts = {kind: names.count(kind) for kind in names}
-    return " and ".join(kind if count == 1 else f"{count} {kind}s" for kind, count in counts.items())
+    return join_words([kind if count == 1 else f"{count} {kind}s" for kind, count in counts.items()])
 
 
 def name_figure(name: str) -> str:

@@ -10,6 +10,7 @@ from chaos.evaluation.outages import Outage, name_error
 from chaos.evaluation.recovery import explain_old_pages
 from chaos.evaluation.service import Measurements
 from chaos.record.history import History, Pressure, ProbeResult, StateChange
+from common.text import join_words
 from health.part_state import HEALTHY_STATE, NO_RESPONSE
 from results.names import get_service_order, name_service
 from results.services import ADDRESSES, API, READERS
@@ -56,7 +57,7 @@ def _list_dependencies(outage: Outage, measured: Measurements) -> Iterator[str]:
         for service, outages in measured.outages.items()
     }
     if others := {*find_causes(outage.service, outage, serious, until_s)} - {outage.service, *SYMPTOMS}:
-        yield f"{' and '.join(map(name_service, sorted(others, key=get_service_order)))} failed too"
+        yield f"{join_words([name_service(one) for one in sorted(others, key=get_service_order)])} failed too"
 
 
 def _list_broken_parts(history: History, span: tuple[float, float]) -> list[str]:

@@ -115,6 +115,7 @@ def test_impact_names_failed_component() -> None:
         name_component([name for name, role in ROLES.items() if role.startswith("ndb")], ROLES) == "the whole database"
     )
     assert name_component(["srvk8s-worker01", "srvk8s-worker02", "srvdbm01"], ROLES) == "2 workers and NDB data node"
+    assert name_component(["srvk8s-worker01", "srvdbm01", "unknown"], ROLES) == "worker, NDB data node and machine"
     assert name_component([*ROLES], ROLES) == "all machines"
     assert name_component(["a"], {}) == "machine"
 
