@@ -14,6 +14,7 @@ from chaos.record.history import (
 )
 from chaos.record.tail import Tail
 from chaos.record.writer import DrillRecord
+from common.page_cache import GRACE_S, LIFETIME_S
 from common.poll import DeadlineExceeded, NotYet, poll
 from results.names import name_service
 from results.timers import EDITOR_TIMEOUT_S
@@ -21,6 +22,8 @@ from results.tolerances import STEADY_S
 
 STEADY_TIMEOUT_S = 180.0
 STEADY_CHECK_INTERVAL_S = 0.5
+# A page cache needs two fetches to learn that a page is fast again. A page that still counts as slow then is slow.
+CACHE_LEARNS_S = 2 * (LIFETIME_S + GRACE_S) + STEADY_S
 WRITTEN_WITHIN_S = 0.2  # a result is in its file by then, on a busy machine too
 AFTERWARDS_S = STEADY_S  # so long without a failure ends a round
 AFTERWARDS_MAX_S = 1.5 * EDITOR_TIMEOUT_S  # a write that hangs may time out first; then the next one must succeed
@@ -71,6 +74,7 @@ class Traffic:
         """Wait until no probe has failed for `STEADY_S` or longer; this is the steady phase.
 
         The baseline is measured in exactly this time. Raises DeadlineExceeded with the service that failed.
+        A page cache first gets time to forget an earlier overload, after which it would let visitors wait longer.
         """
         first_s, last_reason = self.record.start_phase("steady"), ""
         self.wait(self._stretch(STEADY_S) + WRITTEN_WITHIN_S)
@@ -79,7 +83,10 @@ class Traffic:
             nonlocal last_reason
             ended_s = self._start_check()
             began_s = ended_s - self._stretch(STEADY_S) if last_reason else first_s
-            if why := explain_unsteady(self.read_results(), (began_s, ended_s), self.intervals_s):
+            why = explain_unsteady(self.read_results(), (began_s, ended_s), self.intervals_s)
+            if not why and ended_s < first_s + CACHE_LEARNS_S:
+                why = self._explain_slow_copies(began_s)
+            if why:
                 if why.partition(":")[0] != last_reason.partition(":")[0]:  # one line for a service
                     self.record.say(f"not steady yet: {why}")
                 last_reason = why
@@ -91,6 +98,12 @@ class Traffic:
             self.record.start_phase("steady", span[0])
         probes = group_by_service(self._results, self.intervals_s)
         self._slow_s = {service: compute_slow_s(results, span) for service, results in probes.items()}
+
+    def _explain_slow_copies(self, since_s: float) -> str:
+        for result in self._results:
+            if isinstance(result, ProbeResult) and result.extra_wait_s and result.ended_s >= since_s:
+                return f"{name_service(result.service)}: {result.cache} counts a page as slow"
+        return ""
 
     def await_recovered(self, repaired_s: float) -> None:
         """Wait until every service has worked for AFTERWARDS_S. After a timeout, the record shows which one has not."""

@@ -1,11 +1,14 @@
 """What a response says about the page cache that it came through, and how a request gets past cached pages."""
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from types import MappingProxyType
 
 RESULT_HEADER, NAME_HEADER, AGE_HEADER = "X-Cache", "X-Cache-Name", "Age"
+# Only a slow page has it: how much longer than for a fast page its visitors wait if WordPress hangs.
+EXTRA_WAIT_HEADER = "X-Cache-Extra-Wait"
 REPLICA_HEADER = "X-Replica"  # the worker whose replica has made a response; only visitors inside get it
 # With this cookie, WordPress itself responds, also in an outage. Without a cache it has no effect.
 BYPASS_COOKIE_NAME, BYPASS_COOKIE_VALUE = "haproof_bypass", "1"
@@ -31,6 +34,7 @@ class CacheLabel:
     result: CacheResult
     machine: str
     age_s: int
+    extra_wait_s: float = 0.0
 
     @property
     def is_stored(self) -> bool:
@@ -44,4 +48,6 @@ def read_cache_label(headers: Mapping[str, str]) -> CacheLabel | None:
     result, machine, age = (values.get(name.lower(), "") for name in (RESULT_HEADER, NAME_HEADER, AGE_HEADER))
     if not machine or result not in tuple(CacheResult):
         return None
-    return CacheLabel(CacheResult(result), machine, int(age) if age.isdecimal() else 0)
+    extra = values.get(EXTRA_WAIT_HEADER.lower(), "")
+    extra_wait_s = float(extra) if re.fullmatch(r"\d{1,9}\.\d+", extra) else 0.0
+    return CacheLabel(CacheResult(result), machine, int(age) if age.isdecimal() else 0, extra_wait_s)

@@ -31,7 +31,7 @@ CPU_BUSY_MIN_PERCENT = 99.0
 LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S = 30.0, 10.0
 # A probe that is sent later than this, and later than the next probe is due, has not measured its time.
 PROBE_LATE_MAX_S = RESPONSE_MAX_S / 2
-# A page cache waits less than two seconds for WordPress before it serves an old page.
+# A page cache waits less than two seconds for WordPress before it serves an old copy of a fast page.
 STORED_PAGE_MAX_S = 2.0 + RESPONSE_MAX_S
 # How long a page cache waits for WordPress. A request that takes as long is evidence that WordPress hangs.
 HANGING_S = 1.5

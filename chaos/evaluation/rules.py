@@ -187,7 +187,9 @@ def requests_do_not_wait(service: ServiceRound) -> Iterable[str]:
         sent = service.list_sent(service.faults[0].inject_began_s, service.next_s)
         most_s = round(service.wait_max_s, 1)
         longest_s = max(*slow_s, most_s + 0.1)  # never rounded down to the limit
-        yield f"{len(slow_s)} of {len(sent)} took up to {longest_s:.1f} s, {most_s:g} s allowed"
+        extra_s = round(max((probe.extra_wait_s for probe in sent), default=0.0), 1)
+        slow_page = f" (the cache waits {extra_s:g} s longer for a page that is usually slow)" if extra_s else ""
+        yield f"{len(slow_s)} of {len(sent)} took up to {longest_s:.1f} s, {most_s:g} s allowed{slow_page}"
 
 
 def stored_pages_are_fresh(service: ServiceRound) -> Iterable[str]:

@@ -71,7 +71,8 @@ class ProbeResult(Event):
     """The result of one probe. Latency counts from `intended_s`, so that a late probe hides nothing.
 
     Of an HTTP response, it has the `status`, and what its headers say: the `cache` and the `replica` that answered, and
-    the age of the page. If the rate can change, `interval_s` is the service's at that time; else it is the header's.
+    the age of the page. `extra_wait_s` is how much longer the cache lets visitors wait because the page is slow.
+    If the rate can change, `interval_s` is the service's at that time; else it is the header's.
     """
 
     kind: Literal["probe"] = "probe"
@@ -84,6 +85,7 @@ class ProbeResult(Event):
     cache: str = ""
     replica: str = ""
     age_s: int = 0
+    extra_wait_s: float = 0.0
     interval_s: float = 0.0
 
     @property

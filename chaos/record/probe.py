@@ -73,6 +73,7 @@ class Observation(NamedTuple):
     cache: str = ""
     replica: str = ""
     age_s: int = 0
+    extra_wait_s: float = 0.0
 
 
 class ServiceProbe(BaseModel):
@@ -171,14 +172,15 @@ class VisitorProbe(NetworkProbe):
         is_read = self.whole_page or not is_expected
         why = explain_incomplete_page(status, body, passages, self.listings.get(path)) if is_read else ""
         problem = self._explain_wrong_source(headers) or (f"{why} at {path}" if why and path != self.path else why)
-        cache, age_s = (label.machine, label.age_s) if (label := read_cache_label(headers)) else ("", 0)
+        label = read_cache_label(headers)
+        cache, age_s, extra_wait_s = (label.machine, label.age_s, label.extra_wait_s) if label else ("", 0, 0.0)
         if self.as_browser and label and label.result is CacheResult.BYPASS:
             cache = ""  # WordPress's own page does not show that the cache has a fresh one
         if visit.file and not problem and time.monotonic() - began_s < FILE_WITHIN_S:
             file = find_version(visit.file, body)
             status = self.request(file, {**visit.headers, "Accept": "*/*"}).status
             problem = "" if status == http.client.OK else f"HTTP {status} at {file}"
-        return Observation(problem, status, cache, headers.get(REPLICA_HEADER.lower(), ""), age_s)
+        return Observation(problem, status, cache, headers.get(REPLICA_HEADER.lower(), ""), age_s, extra_wait_s)
 
     def _explain_wrong_source(self, headers: Mapping[str, str]) -> str:
         if not (self.past_cache or self.only_stored):
@@ -586,6 +588,7 @@ def run_probe(probe: ServiceProbe, intended_s: float) -> ProbeResult:
         cache=seen.cache,
         replica=seen.replica,
         age_s=seen.age_s,
+        extra_wait_s=seen.extra_wait_s,
     )
 
 

@@ -2,7 +2,7 @@
 
 from ipaddress import IPv4Network, collapse_addresses
 
-from common.page_cache import BYPASS_COOKIE_NAME, GRACE_S, LIFETIME_S, OUTAGE_GRACE_S, REPLICA_HEADER
+from common.page_cache import BYPASS_COOKIE_NAME, EXTRA_WAIT_HEADER, GRACE_S, LIFETIME_S, OUTAGE_GRACE_S, REPLICA_HEADER
 from provisioning.nodes.job import PageCacheJob
 from provisioning.page_cache import crawler, layout, names
 
@@ -26,6 +26,7 @@ def create_values(job: PageCacheJob, machine: str) -> dict[str, object]:
         "crawl_header": crawler.CRAWL_HEADER,
         "reason_header": crawler.REASON_HEADER,
         "replica_header": REPLICA_HEADER,
+        "extra_wait_header": EXTRA_WAIT_HEADER,
         "stored_bytes_max": crawler.STORED_BYTES_MAX,
         "lifetime_s": LIFETIME_S,
         "grace_s": GRACE_S,

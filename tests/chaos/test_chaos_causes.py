@@ -162,6 +162,13 @@ def test_wait_just_over_the_limit_is_not_printed_as_the_limit():
     assert result.finding.reason.endswith("took up to 4.1 s, 4 s allowed")
 
 
+def test_long_wait_for_a_page_that_is_usually_slow_fails_and_names_the_cause():
+    slow_page = OLD_PAGE.model_copy(update={"age_s": 0, "extra_wait_s": 5.04})
+    finding = evaluate_readers([Loss(READERS, 1, 5, how="like", like=slow_page), SLOW_READ]).finding
+    assert finding.verdict is Verdict.REFUTED
+    assert finding.reason.endswith("4 s allowed (the cache waits 5 s longer for a page that is usually slow)")
+
+
 def test_failed_recovery_is_not_explained_by_a_later_round():
     losses = Loss(("nfs/read",), 390, 9.9, number=0), Loss(("nfs/read",), 1, 5, number=2)
     history = create_record("hypervisor-lost", losses, "cluster", services=("nfs/read", "write/post"), round_s=400)

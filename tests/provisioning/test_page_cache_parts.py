@@ -40,6 +40,12 @@ def test_label_is_read_only_from_a_cache_of_haproof():
     assert read_cache_label({"X-Cache": "hit"}) is None
 
 
+@pytest.mark.parametrize(("text", "expected_s"), [("4.100", 4.1), ("", 0), ("inf", 0), ("-1.0", 0)])
+def test_label_has_the_extra_wait_for_a_slow_page(text, expected_s):
+    label = read_cache_label({"X-Cache": "hit", "X-Cache-Name": "a", "X-Cache-Extra-Wait": text})
+    assert label.extra_wait_s == expected_s
+
+
 def test_cache_needs_a_tunnel_machine():
     file, without = find_environment("cached"), ["edge", "srv-tunnel01", "srv-tunnel02"]
     with pytest.raises(EnvironmentInvalid, match="page_cache: runs on tunnel machines"):

@@ -2,9 +2,16 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from threading import Event
+from unittest.mock import Mock
 
 import pytest
 
+from chaos.record.history import EventWriter
+from chaos.record.probe import PageProbe, ProbePlan, run_probes
+from chaos.record.tail import Tail
+from chaos.traffic import Traffic
 from common.page_cache import GRACE_S, LIFETIME_S
 from provisioning.page_cache.crawler import OUTSIDE_ADDRESS
 from results.tolerances import RESPONSE_MAX_S, STORED_PAGE_MAX_S
@@ -91,6 +98,25 @@ def test_reader_of_a_young_page_waits_no_longer_after_an_edit_although_its_fetch
         began_s = time.monotonic()
         assert site.get().text == "public"
         assert time.monotonic() - began_s < STORED_PAGE_MAX_S
+
+
+def test_drill_after_an_overload_measures_the_usual_wait_of_readers(site, tmp_path):
+    site.slow_down(3.5, "public")
+    assert float(site.get().headers["X-Cache-Extra-Wait"]) > STORED_PAGE_MAX_S
+    site.slow_down(0, "public")
+    reader = PageProbe(service="vip", host="127.0.0.1", port=site.varnish.tunnel, authority=site.host, timeout_s=8)
+    record = Mock(start_phase=lambda *_: time.monotonic())
+    with closing(EventWriter.into(file := tmp_path / "probes.jsonl")) as writer, ThreadPoolExecutor(1) as pool:
+        pool.submit(run_probes, ProbePlan(probes=(reader,)), writer.record, stop := Event())
+        try:
+            Traffic([Tail(file)], record, {"vip": reader.interval_s}, time.sleep).await_steady()
+            site.slow_down(30, "late")
+            time.sleep(LIFETIME_S + GRACE_S + 2)
+        finally:
+            stop.set()
+    results = Tail(file).read()
+    assert all(one.ok for one in results)
+    assert 1 < max(one.ended_s - one.started_s for one in results) < STORED_PAGE_MAX_S
 
 
 def test_guest_of_a_slow_site_gets_their_own_page(site):
