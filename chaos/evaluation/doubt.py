@@ -27,6 +27,7 @@ from chaos.record.history import (
     ProbeResult,
     StateChange,
 )
+from common.page_cache import GRACE_S, LIFETIME_S
 from results.tolerances import HEAL_MAX_S, LONG_OVERLOAD_S, OVERLOAD_RECOVERY_S, PROBE_LATE_MAX_S
 
 # With these errors, a request has not left this computer. A lost machine gives a timeout or EHOSTUNREACH.
@@ -36,6 +37,8 @@ LOCAL_ERRNOS = (
 )
 LOCAL_ERROR = re.compile(rf"\[Errno (?:{'|'.join(str(int(number)) for number in LOCAL_ERRNOS)})\] ([\w ]+)")
 NOT_MEASURED = "not measured"  # the error of a request that is taken as failed
+# A page's usual time is the median of three fetches. While the page has readers, these fetches span at most this time.
+TIMED_FETCHES_S = 2 * (LIFETIME_S + GRACE_S)
 
 
 @dataclass(frozen=True)
@@ -162,7 +165,7 @@ class Readings:
             for number, probe in enumerate(self._probes)
             if probe.ended_s >= self._since_s and find_covering(disturbances, probe.intended_s, probe.ended_s)
         }
-        return self._serve({*disturbed, *self._unsent})
+        return [_shorten_extra_wait(probe, disturbances) for probe in self._serve({*disturbed, *self._unsent})]
 
     def _explain_delay(self, probe: ProbeResult) -> str:
         if probe.error == WITHHELD:
@@ -192,6 +195,17 @@ class Readings:
             yield ProbeResult(
                 service=service, intended_s=at_s, started_s=at_s, ended_s=at_s, cache=cache, interval_s=interval_s
             )
+
+
+def _shorten_extra_wait(probe: ProbeResult, disturbances: Sequence[Doubt]) -> ProbeResult:
+    """The request without the extra wait, if the cache timed the page during a disturbance.
+
+    Such a wait outlasts its cause: a fault often ends an overload, and the cache cannot time a page during an outage.
+    """
+    fetched_s = probe.ended_s - probe.age_s
+    if not probe.extra_wait_s or not find_covering(disturbances, fetched_s - TIMED_FETCHES_S, fetched_s):
+        return probe
+    return probe.model_copy(update={"ended_s": max(probe.started_s, probe.ended_s - probe.extra_wait_s)})
 
 
 def _explain_local_error(probe: ProbeResult) -> str:

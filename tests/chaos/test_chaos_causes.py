@@ -169,6 +169,27 @@ def test_long_wait_for_a_page_that_is_usually_slow_fails_and_names_the_cause():
     assert finding.reason.endswith("4 s allowed (the cache waits 5 s longer for a page that is usually slow)")
 
 
+@pytest.mark.parametrize(
+    ("overload", "extra_wait_s", "verdict"),
+    [
+        ((-40, 8), 3.5, Verdict.INCONCLUSIVE),
+        ((-40, 8), 0.5, Verdict.REFUTED),  # the wait is too long without the extra time too
+        ((4, 8), 3.5, Verdict.REFUTED),  # one slow fetch does not raise the median
+        ((40, 80), 3.5, Verdict.REFUTED),  # the cache timed the page before the overload
+    ],
+)
+def test_extra_wait_from_an_overload_that_the_fault_ended_is_in_doubt(overload, extra_wait_s, verdict):
+    events = create_record("worker-power", [SLOW_READ], "cached", services=(*READERS, "write/post")).events
+    slow = [event for event in events if isinstance(event, ProbeResult) and event.ended_s - event.intended_s > 4]
+    old_copy = {"age_s": 28, "extra_wait_s": extra_wait_s}
+    marked = [event.model_copy(update=old_copy) if event in slow else event for event in events]
+    samples = sample(span=overload, cpu_wait_percent=99), sample("a", is_local=True)
+    finding = evaluate(History([*marked, *samples])).finding
+    assert finding.verdict is verdict
+    assert "took up to 5.0 s, 4 s allowed" in finding.reason
+    assert ("but CPU wait 99 %" in finding.reason) is (verdict is Verdict.INCONCLUSIVE)
+
+
 def test_failed_recovery_is_not_explained_by_a_later_round():
     losses = Loss(("nfs/read",), 390, 9.9, number=0), Loss(("nfs/read",), 1, 5, number=2)
     history = create_record("hypervisor-lost", losses, "cluster", services=("nfs/read", "write/post"), round_s=400)

@@ -7,6 +7,7 @@ from pathlib import Path
 from certificate.features import get_tags, list_scenarios
 from certificate.promises import EXISTING_SITE
 from chaos.drills import DRILLS, Drill, FaultStep
+from chaos.evaluation.doubt import TIMED_FETCHES_S
 from chaos.faults.kinds import KINDS
 from chaos.faults.selection import CANDIDATES, GROUPS
 from chaos.own.sentences import SENTENCES
@@ -123,6 +124,10 @@ If the target runs on the runner, as on the lab, the same applies to failed or s
 
 If an overload has lasted {tolerances.LONG_OVERLOAD_S:g} s or more, the next {tolerances.OVERLOAD_RECOVERY_S:g} s \
 count as part of it.
+
+A page cache lets readers [wait longer for a slow page](../page-cache.md#changes-and-outages), also after an overload
+has ended. If the cache timed the page during CPU steal or an overload, the request is also evaluated without that extra
+wait. The CPU steal or the overload must cover half of the {TIMED_FETCHES_S:g} s before the cache stored its copy.
 """
 
 
